@@ -19,7 +19,7 @@ from stackd.fault import TemplateFault
 from stackd.resources.amazon_user import ACCESS_KEY
 from stackd.resources.base import physical_resource_name
 from stackd.resources.nested import NestedStack
-from stackd.resources.registry import stored_type
+from stackd.resources.registry import deletion_policy_of, stored_type
 from stackd.service import Service
 from stackd.tables.documents import StoredDefinition
 from stackd.tables.event import EventRow
@@ -212,6 +212,7 @@ def resource(
         document["links"].append({"href": url(call, nested), "rel": "nested"})
     if detail:
         document |= {"attributes": row["attributes"], "description": ""}
+        document["deletion_policy"] = deletion_policy_of(row)
     return document
 
 

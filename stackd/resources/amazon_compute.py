@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import itertools
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, ClassVar
 
@@ -31,6 +31,7 @@ from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
     UNSUPPORTED,
+    Disruption,
     Property,
     ResourceContext,
     ResourceType,
@@ -258,6 +259,11 @@ class Instance(ResourceType):
         return await self._server.check_create_complete(
             context
         ) and await instance_updates.sync_volumes(context)
+
+    def disruption(self, after: Mapping[str, Any], changed: Collection[str]) -> Disruption | None:
+        """Return "resize" if the instance type changes."""
+        del after
+        return "resize" if "InstanceType" in changed else None
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Start the in-place update.

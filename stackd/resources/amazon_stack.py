@@ -6,6 +6,7 @@ URL, or one of the parent stack's files.
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 import msgspec
@@ -13,7 +14,7 @@ import msgspec
 from stackd import sources
 from stackd.db import stacks
 from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType
+from stackd.resources.base import IN_PLACE, Disruption, Property, ResourceContext, ResourceType
 from stackd.resources.nested import NestedStack
 from stackd.template.definition import OUTPUT_ERRORS, StackDefinition
 from stackd.template.hot import load_document
@@ -39,6 +40,11 @@ class AmazonStack(NestedStack):
     async def prepare_create(self, context: ResourceContext) -> None:
         """Fetch the template into the resource data."""
         context.data |= await self.prepare_update(context)
+
+    def disruption(self, after: Mapping[str, Any], changed: Collection[str]) -> Disruption | None:
+        """Return "unknown", because a preview does not fetch the template."""
+        del after, changed
+        return "unknown"
 
     def timeout_min(self, context: ResourceContext) -> int | None:
         """Return `TimeoutInMinutes`, or the inherited timeout if it is unset."""

@@ -11,7 +11,7 @@ import contextlib
 import math
 import re
 from collections.abc import Collection, Mapping
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Literal
 from urllib.parse import quote
 
 import msgspec
@@ -30,6 +30,9 @@ from stackd.template.resolver import UNKNOWN, has_unknown
 # Update behaviours. UNSUPPORTED rejects the update: upstream either forbids the change, or applies
 # it in place in a way that is not implemented here.
 IN_PLACE, REPLACE, UNSUPPORTED = "in place", "replace", "unsupported"
+# A rebuild erases a server's boot disk, and a resize restarts the server. "unknown" means that the
+# changes inside a nested stack cannot be previewed.
+Disruption = Literal["rebuild", "resize", "unknown"]
 # Per `ResourceContext`. Each list item may need a request, and other database writers must wait.
 REQUESTS_MAX = 1000
 
@@ -322,6 +325,11 @@ class ResourceType:
         """
         del after
         return current_attributes | dict.fromkeys(current_attributes.keys() & changed, UNKNOWN)
+
+    def disruption(self, after: Mapping[str, Any], changed: Collection[str]) -> Disruption | None:
+        """Return the disruption that an in-place update of the `changed` properties causes."""
+        del after, changed
+        return None
 
     def supports_snapshot(self, properties: Mapping[str, Any]) -> bool:
         """Return True if a snapshot captures all of the resource's data.

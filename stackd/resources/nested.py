@@ -19,7 +19,14 @@ from core.sql.table import Partial
 from stackd import abandon_adopt, admin_rights, custom_constraints, quota
 from stackd.db import stacks
 from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, REQUIRED_STRING, Property, ResourceContext, ResourceType
+from stackd.resources.base import (
+    IN_PLACE,
+    REQUIRED_STRING,
+    Disruption,
+    Property,
+    ResourceContext,
+    ResourceType,
+)
 from stackd.resources.nested_members import (
     apply_snapshot_membership,
     member_attributes,
@@ -85,6 +92,11 @@ class NestedStack(ResourceType):
         """
         del context
         return None
+
+    def disruption(self, after: Mapping[str, Any], changed: Collection[str]) -> Disruption | None:
+        """Return "unknown" if the nested stack's update cannot be previewed."""
+        del changed
+        return "unknown" if has_unknown(after) else None
 
     async def prepare_create(self, context: ResourceContext) -> None:
         """Validate the nested template and its constraints. Raises TemplateFault."""

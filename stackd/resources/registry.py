@@ -108,6 +108,11 @@ class External(ResourceType):
 EXTERNAL_TYPE, EXTERNAL = "OS::external", External()
 
 
+def deletion_policy_of(row: ResourceRow) -> str:
+    """Return the effect of a resource's removal from its stack: Delete, Retain or Snapshot."""
+    return "Retain" if row["resolved_type"] == EXTERNAL_TYPE else row["deletion_policy"]
+
+
 def check_external(target: str, row: ResourceRow) -> None:
     """Raise TemplateFault if a managed resource would become external.
 

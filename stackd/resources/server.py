@@ -21,6 +21,7 @@ from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
     UNSUPPORTED,
+    Disruption,
     Property,
     ResourceContext,
     not_implemented,
@@ -187,6 +188,12 @@ class Server(RestResource):
     def ignored_properties(self, after: Mapping[str, Any]) -> Collection[str]:
         """Return `user_data` if its update policy is IGNORE."""
         return ("user_data",) if after["user_data_update_policy"] == POLICY_IGNORE else ()
+
+    def disruption(self, after: Mapping[str, Any], changed: Collection[str]) -> Disruption | None:
+        """Return "rebuild" for a new image or effective user data, or "resize" for a flavor."""
+        if {"image", "user_data"}.intersection(changed) - {*self.ignored_properties(after)}:
+            return "rebuild"
+        return "resize" if "flavor" in changed else None
 
     def supports_snapshot(self, properties: Mapping[str, Any]) -> bool:
         """Return True if an image can capture the server.

@@ -12,6 +12,7 @@ from stackd.resources.nested import NestedStack
 from stackd.resources.registry import (
     check_external,
     check_supported,
+    deletion_policy_of,
     plan_update,
     resolve_resource,
     stored_type,
@@ -109,6 +110,8 @@ def steps(
         )
         if needs_update:
             attributes = resource_type.preview_attributes(attributes, after, property_changes)
+            if disruption := resource_type.disruption(after, property_changes):
+                entry["disruption"] = disruption
         record_prediction(resolved, row, attributes)
         result[UPDATED if needs_update else UNCHANGED].append(entry)
         if needs_update and isinstance(resource_type, NestedStack):
@@ -116,4 +119,5 @@ def steps(
     for name in current.keys() - resolved.resources.keys():
         row = current[name]
         entry = {"resource_name": name, "resource_type": row["type"]}
+        entry["deletion_policy"] = deletion_policy_of(row)
         result[DELETED].append({**entry, "physical_resource_id": row["physical_id"]})

@@ -12,14 +12,13 @@ from core.json_types import JsonObject
 from stackd.db import stacks
 from stackd.engine.stack_actions import drifted_properties
 from stackd.resources import references
-from stackd.resources.amazon_stack import AmazonStack
 from stackd.resources.base import ResourceContext
 from stackd.resources.registry import UnsupportedUpdate, resolve_resource, stored_type
 from stackd.service import Service
 from stackd.tables.resource import ResourceRow
 from stackd.tables.stack import StackRow
 from stackd.template.definition import ResolvedTemplate, secrets_of
-from stackd.template.resolver import Evaluate, has_unknown
+from stackd.template.resolver import Evaluate
 from stackd.template.yaql_client import YaqlEvaluator
 from stackd.validation import preview
 from stackd.validation.outline import ResourceBudget
@@ -83,7 +82,7 @@ async def _preview_stack(
     steps = preview.steps(resolved, resource_rows, changes, live)
     while step := await service.offload(lambda: next(steps, None)):
         row, resource_type, properties = step
-        if isinstance(resource_type, AmazonStack) or has_unknown(properties):
+        if resource_type.disruption(properties, ()) == "unknown":
             continue
         context = ResourceContext(service, stack, row, properties)
         await resource_type.plan_nested_update(context)

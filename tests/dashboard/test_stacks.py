@@ -147,7 +147,7 @@ def test_update_keeps_secrets_and_confirms_deletions(
     form = submit(user, form, files=[("template_file", "new.yaml", smaller.encode())])
     assert "different parameters" in form.main
     form = submit(user, form)
-    assert "kept OS::Heat::None Delete" in form.main
+    assert "kept OS::Heat::None Remove from stack" in form.main
     assert "count" in read_stack(site, user, page)["parameters"]
     assert "amount" in read_stack(site, user, submit(user, form))["parameters"]
 
@@ -170,7 +170,11 @@ resources:
   inner: {type: lib/inner.yaml}
   kept: {type: OS::Heat::None, deletion_policy: Retain}
 """
-    inner = b"heat_template_version: 2018-08-31\nresources: {net: {type: OS::Neutron::Net}}"
+    inner = b"""heat_template_version: 2018-08-31
+resources:
+  net: {type: OS::Neutron::Net}
+  safe: {type: OS::Heat::None, deletion_policy: Retain}
+"""
     form = parameter_form(user, outer)
     assert "Select the file under" in form.main
     form = submit(user, form, files=[("files", "inner.yaml", inner)])
@@ -184,9 +188,29 @@ resources:
     assert user.get(nested.values("//td/a/@href")[0]).status == 200
     stack_id = page.path.rpartition("/")[2]
     confirmation = user.post("/console/stacks/delete", stack=stack_id).main
-    assert "inner/net OS::Neutron::Net Delete kept OS::Heat::None Keep" in confirmation
+    assert "inner/net OS::Neutron::Net Delete inner/safe OS::Heat::None Keep" in confirmation
+    assert "kept OS::Heat::None Keep" in confirmation
     user.post("/console/stacks/delete", stack=stack_id, sure="yes")
     assert "Update stack" not in user.until(page.path, "This stack is deleted").main
+
+
+def test_update_that_cannot_be_previewed_is_confirmed(
+    site: ConsoleHarness, user: ConsoleUser
+) -> None:
+    """The group's members depend on a new resource, so the preview omits the removed member."""
+    template = """heat_template_version: 2018-08-31
+resources:
+  group:
+    type: OS::Heat::ResourceGroup
+    properties: {count: 2, resource_def: {type: OS::Heat::None, properties: {a: 1}}}
+"""
+    page = submit(user, parameter_form(user, template), {"name": "unforeseen"})
+    read_stack(site, user, page)
+    smaller = template.replace("count: 2", "count: 1").replace("a: 1", "a: {get_resource: new}")
+    smaller += "  new: {type: OS::Heat::None}\n"
+    form = submit(user, user.get(f"{page.path}/update"), {"template": smaller})
+    assert "group OS::Heat::ResourceGroup May replace or delete" in form.main
+    assert form.values("//input[@name='confirmed']")
 
 
 def test_unused_and_ambiguous_files_are_rejected() -> None:
@@ -232,6 +256,6 @@ def test_reader_sees_a_stack_without_its_controls(site: ConsoleHarness, user: Co
     site.call_api(admin, "PUT", grant)
     reader = ConsoleUser(site, *account.values())
     for path in ("/console/stacks", page.path, f"{page.path}/events", f"{page.path}/template"):
-        shown = reader.get(path)
-        assert (shown.status, shown.values("//main//form")) == (200, [])
+        tab = reader.get(path)
+        assert (tab.status, tab.values("//main//form")) == (200, [])
     assert "requires the member role" in reader.get(f"{page.path}/update").main

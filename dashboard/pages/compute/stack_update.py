@@ -14,9 +14,9 @@ from dashboard.pages.compute.stacks import api_path, call_api, stack_url, stored
 from dashboard.request_context import PageRequest
 
 ACTIONS = {"replaced": "Replace", "deleted": "Delete", "updated": "Update", "added": "Add"}
-SERVER_TYPES = ("OS::Nova::Server", "AWS::EC2::Instance")
-# Properties whose in-place update erases or restarts a server.
-SERVER_ACTIONS = {"image": "Rebuild", "flavor": "Resize", "InstanceType": "Resize"}
+# The actions that replace "Update", by the preview's `disruption`.
+DISRUPTIONS = {"rebuild": "Rebuild", "resize": "Resize"}
+UNKNOWN_DISRUPTION = "May replace or delete members"
 
 
 class Change(NamedTuple):
@@ -29,7 +29,7 @@ class Change(NamedTuple):
 
     @property
     def is_destructive(self) -> bool:
-        """True if the change loses data or restarts a server."""
+        """True if the change may lose data, restarts a server or removes a resource."""
         return self.action not in {"Update", "Add"}
 
 
@@ -63,11 +63,12 @@ async def _load_form(context: PageRequest) -> StackForm:
 
 
 def _change(action: str, entry: dict[str, Any]) -> Change:
-    type_name, properties = entry["resource_type"], entry.get("because", [])
-    if action == "Update" and type_name in SERVER_TYPES:
-        action = next((verb for key, verb in SERVER_ACTIONS.items() if key in properties), action)
+    if "disruption" in entry:
+        action = DISRUPTIONS.get(entry["disruption"], UNKNOWN_DISRUPTION)
+    elif entry.get("deletion_policy") == "Retain":
+        action = "Remove from stack"
     name = "/".join(filter(None, (entry.get("parent_resource"), entry["resource_name"])))
-    return Change(action, name, type_name, properties)
+    return Change(action, name, entry["resource_type"], entry.get("because", []))
 
 
 async def _preview(context: PageRequest, body: dict[str, Any]) -> Preview:

@@ -21,6 +21,7 @@ SERVICE = "The orchestration service"
 ROWS_MAX = 100
 RECENT_EVENTS = 6
 NESTED_DEPTH_MAX = 5
+DELETION_EFFECTS = {"Delete": "Delete", "Retain": "Keep", "Snapshot": "Back up, then delete"}
 PSEUDO_PARAMETERS = ("OS::stack_name", "OS::stack_id", "OS::project_id")
 WEB_URL = re.compile(r"https?://\S+")
 # The console page of each resource type. `{}` stands for the physical resource ID.
@@ -185,40 +186,26 @@ async def template(context: PageRequest) -> Response:
     return await show(context, "stack-template.html", stack=body["stack"], text=text)
 
 
-def _deletion_effect(definition: Any) -> str:
-    """Return the effect of a stack's deletion on a resource with this template definition."""
-    if not isinstance(definition, dict):
-        return "Delete"
-    policy = definition.get("deletion_policy") or definition.get("DeletionPolicy") or "delete"
-    if definition.get("external_id"):
-        return "Keep"
-    effects = {"delete": "Delete", "retain": "Keep", "snapshot": "Back up, then delete"}
-    return effects.get(str(policy).lower(), "Depends on a parameter")
-
-
 async def _plan_deletion(context: PageRequest, stack_id: str) -> Deletion:
     path = api_path(stack_id)
-    body, listing, document = await asyncio.gather(
+    body, listing = await asyncio.gather(
         call_api(context, "GET", path),
-        call_api(context, "GET", f"{path}/resources?nested_depth={NESTED_DEPTH_MAX}"),
-        call_api(context, "GET", f"{path}/template"),
+        call_api(context, "GET", f"{path}/resources?nested_depth={NESTED_DEPTH_MAX}&with_detail=1"),
     )
-    definitions = document.get("resources") or document.get("Resources")
-    definitions = definitions if isinstance(definitions, dict) else {}
-    # By nested stack ID: the path and effect of its resource, which the API lists first.
+    # By nested stack ID: the path and policy of its resource, which the API lists first.
     parents: dict[str, tuple[str, str]] = {}
     rows = []
     for resource in listing["resources"]:
-        name = resource["resource_name"]
+        name, policy = resource["resource_name"], resource["deletion_policy"]
         owner = next(link["href"] for link in resource["links"] if link["rel"] == "stack")
         if parent := parents.get(owner.rpartition("/")[2]):
-            name, effect = f"{parent[0]}/{name}", parent[1]
-        else:
-            effect = _deletion_effect(definitions.get(name))
+            parent_name, parent_policy = parent
+            name = f"{parent_name}/{name}"
+            policy = "Retain" if parent_policy == "Retain" else policy
         if _is_nested_stack(resource):
-            parents[resource["physical_resource_id"]] = name, effect
+            parents[resource["physical_resource_id"]] = name, policy
         if resource["resource_status"] not in {"INIT_COMPLETE", "DELETE_COMPLETE"}:
-            rows.append((name, resource["resource_type"], effect))
+            rows.append((name, resource["resource_type"], DELETION_EFFECTS[policy]))
     return Deletion(body["stack"], sorted(rows))
 
 
