@@ -343,3 +343,47 @@ def test_version_list_restores_and_deletes(bucket: BucketFixture) -> None:
     remaining = bucket.post("versions/remove", version=older, begins="a+", sure="yes")
     assert urlencode({"begins": "a+"}) in remaining.url
     assert remaining.values("//tbody/tr/td[3]/text()") == ["Current"]
+
+
+def test_restored_version_has_all_its_properties(bucket: BucketFixture) -> None:
+    bucket.post("versions/keep")
+    properties = {
+        "x-amz-storage-class": "STANDARD_IA",
+        "x-amz-website-redirect-location": "/elsewhere",
+        SSE: "aws:kms",
+    }
+    old = bucket.s3("PUT", "a", b"old", **properties, **{"x-amz-acl": "public-read"})
+    acl = bucket.s3("GET", "a", acl="").body
+    bucket.fill("a")
+    bucket.post("version/restore", name="a", id=old.headers["x-amz-version-id"])
+    restored = bucket.s3("GET", "a")
+    assert restored.body == b"old"
+    assert {name: restored.headers.get(name) for name in properties} == properties
+    assert bucket.s3("GET", "a", acl="").body == acl
+
+
+@pytest.mark.parametrize("action", ["undelete", "purge", "remove"])
+def test_stale_version_list_deletes_no_newer_content(bucket: BucketFixture, action: str) -> None:
+    """While versioning is suspended, a new object takes the ID `null` from the delete marker."""
+    bucket.post("versions/keep")
+    bucket.fill("a")
+    bucket.post("versions/suspend")
+    bucket.s3("DELETE", "a")
+    marker = bucket.admin.get(f"{bucket.url}/versions").values("//button[@name='mark']/@value")
+    bucket.s3("PUT", "a", b"newer")
+    page = bucket.post(f"versions/{action}", mark=marker, version=marker, sure="yes")
+    assert (page.status, bucket.contents()) == (400, {"a": "newer"})
+    if action == "remove":
+        current = bucket.admin.get(f"{bucket.url}/versions").values("//@value[../@name='version']")
+        bucket.post("versions/remove", version=current[0], sure="yes")
+        assert bucket.contents() == {"a": "a"}
+
+
+def test_stale_version_page_deletes_no_newer_content(bucket: BucketFixture) -> None:
+    bucket.fill("a")
+    bucket.post("versions/keep")
+    fields = {"name": "a", "id": "null", "sure": "yes"}
+    stale = bucket.post("version/remove", changed="Thu, 01 Jan 2015 00:00:00 GMT", **fields)
+    assert (stale.status, bucket.contents()) == (400, {"a": "a"})
+    bucket.post("version/remove", changed=bucket.s3("HEAD", "a").headers["last-modified"], **fields)
+    assert bucket.contents() == {}

@@ -14,17 +14,11 @@ from urllib.parse import quote
 
 from core import limits
 from core.errors import NotFound, Refused, RingstackError
-from dashboard.pages.storage.s3_client import Bucket, parse
+from dashboard.pages.storage.object_copy import preserving_parameters
+from dashboard.pages.storage.s3_client import Bucket
+from dashboard.pages.storage.version_listing import NULL_VERSION
 from dashboard.request_context import PageRequest
 
-# CopyObject copies the content type, metadata and tags, but these only if the request repeats them.
-REPEATED_HEADERS = (
-    "x-amz-storage-class",
-    "x-amz-website-redirect-location",
-    "x-amz-server-side-encryption",
-    "x-amz-server-side-encryption-aws-kms-key-id",
-    "x-amz-server-side-encryption-bucket-key-enabled",
-)
 # Swift response headers of the objects that cannot be renamed, with the reason.
 SWIFT_OBSTACLES = {
     "x-symlink-target": "It is a Swift symbolic link.",
@@ -32,7 +26,6 @@ SWIFT_OBSTACLES = {
     "x-manifest-etag": "It is a Swift static large object.",
     "x-delete-at": "It has an expiry time (X-Delete-At), which the new object would not have.",
 }
-NULL_VERSION = "null"
 
 
 async def rename_object(
@@ -93,13 +86,14 @@ async def _inspect(
             raise
         reason = "It is encrypted with a customer-provided key (SSE-C) or a disabled key."
         raise Refused("Encrypted", reason) from None
-    swift, grants = await asyncio.gather(
-        context.objects("HEAD", bucket.name, name, query={"symlink": "get"}), _grants(bucket, name)
+    swift, copy_query = await asyncio.gather(
+        context.objects("HEAD", bucket.name, name, query={"symlink": "get"}),
+        preserving_parameters(bucket, name, headers),
     )
     now = dt.datetime.fromtimestamp(context.console.env.wall_us() / 1e6, dt.UTC)
     if obstacle := find_obstacle(headers | swift.headers, now):
         raise Refused("CannotRename", obstacle)
-    return headers, grants | {key: headers[key] for key in REPEATED_HEADERS if key in headers}
+    return headers, copy_query
 
 
 def find_obstacle(headers: Mapping[str, str], now: dt.datetime) -> str:
@@ -115,21 +109,6 @@ def find_obstacle(headers: Mapping[str, str], now: dt.datetime) -> str:
     if until > now.isoformat():
         return f"Object lock retains it until {until[:10]}."
     return ""
-
-
-async def _grants(bucket: Bucket, name: str) -> dict[str, str]:
-    """Return an object's ACL as `x-amz-grant-…` headers, or no headers if it is private."""
-    acl = parse((await bucket.request("GET", name, query={"acl": ""})).body)
-    grantees: dict[str, list[str]] = {}
-    for grant_list in acl.find_all("AccessControlList"):
-        for grant in grant_list.find_all("Grant"):
-            header = "x-amz-grant-" + grant.text_at("Permission").lower().replace("_", "-")
-            group = grant.text_at("Grantee", "URI")
-            grantee = f'uri="{group}"' if group else f'id="{grant.text_at("Grantee", "ID")}"'
-            grantees.setdefault(header, []).append(grantee)
-    if grantees == {"x-amz-grant-full-control": [f'id="{acl.text_at("Owner", "ID")}"']}:
-        return {}
-    return {header: ",".join(values) for header, values in grantees.items()}
 
 
 async def _check_no_null_version(bucket: Bucket, names: list[str]) -> None:

@@ -9,6 +9,7 @@ from core.errors import Refused
 from dashboard.pages.storage.s3_client import Bucket, Element, parse
 
 ROWS_MAX = 100
+NULL_VERSION = "null"
 
 
 class Version(NamedTuple):
@@ -23,6 +24,17 @@ class Version(NamedTuple):
     size: int = 0
     is_newest: bool = False
     is_delete_marker: bool = False
+
+    @property
+    def form_id(self) -> str:
+        """The ID with which a form selects this version, and no later one.
+
+        While versioning is suspended, each write and deletion reuses the ID `null`. That ID
+        therefore gets a suffix that starts with "@".
+        """
+        if self.id != NULL_VERSION:
+            return self.id
+        return f"{self.id}@{self.changed}@{'marker' if self.is_delete_marker else self.size}"
 
 
 class VersionPage(NamedTuple):
@@ -40,7 +52,7 @@ class VersionPage(NamedTuple):
 
         In an unversioned bucket, the only version has the ID `null`.
         """
-        return len(self.rows) > 1 or any(row.id != "null" for row in self.rows)
+        return len(self.rows) > 1 or any(row.id != NULL_VERSION for row in self.rows)
 
 
 async def list_versions(

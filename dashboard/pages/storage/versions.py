@@ -15,8 +15,14 @@ from dashboard.pages.storage.bucket_paths import (
     parent_folder,
     requested_object_name,
 )
+from dashboard.pages.storage.object_copy import preserving_parameters
 from dashboard.pages.storage.s3_client import Bucket, bucket_of, element, parse
-from dashboard.pages.storage.version_listing import ROWS_MAX, list_versions, object_versions
+from dashboard.pages.storage.version_listing import (
+    NULL_VERSION,
+    ROWS_MAX,
+    list_versions,
+    object_versions,
+)
 from dashboard.render import confirm, show
 from dashboard.request_context import PageRequest, delete_each, encode_form_name
 
@@ -93,15 +99,25 @@ def _listing_url(context: PageRequest, done: str = "") -> str:
 
 
 async def _delete_versions(bucket: Bucket, selected: list[str]) -> None:
-    """Permanently delete versions or delete markers, given as `ID NAME`."""
+    """Permanently delete versions or delete markers, given as `FORM_ID NAME`."""
 
     async def remove(entry: str) -> None:
-        version_id, _, name = entry.partition(" ")
+        form_id, _, name = entry.partition(" ")
+        version_id = form_id.partition("@")[0]
         if not version_id or not name:  # The request would address the object or the bucket.
             raise Refused("BadVersion", "The selection does not name a version.")
+        if version_id == NULL_VERSION:
+            rows = (await object_versions(bucket, name)).rows
+            if any(row.id == NULL_VERSION and row.form_id != form_id for row in rows):
+                raise _replaced_error(name)
         await bucket.request("DELETE", name, query={"versionId": version_id})
 
     await delete_each(selected, remove)
+
+
+def _replaced_error(name: str) -> Refused:
+    message = f"{name} changed after the page was loaded, and was not deleted. Reload the page."
+    return Refused("Replaced", message)
 
 
 async def _confirm_deletion(context: PageRequest, names: list[str]) -> Response:
@@ -130,16 +146,16 @@ async def _purge(bucket: Bucket, delete_marker: str) -> None:
     Raises:
         Refused: The object has been written again since it was deleted.
     """
-    marker_id, _, name = delete_marker.partition(" ")
+    form_id, _, name = delete_marker.partition(" ")
 
     async def remove(version_id: str) -> None:
         await bucket.request("DELETE", name, query={"versionId": version_id})
 
     while remaining := (await object_versions(bucket, name)).rows:
-        if remaining[0].id != marker_id:
+        if remaining[0].form_id != form_id:
             raise Refused("Written", f"{name} is no longer deleted.")
         older = [row.id for row in remaining[1:]]
-        await delete_each(older or [marker_id], remove)
+        await delete_each(older or [remaining[0].id], remove)
 
 
 # -- Version pages --------------------------------------------------------------------------------
@@ -214,7 +230,7 @@ async def act(context: PageRequest) -> Response:
 
 
 async def _restore(context: PageRequest, name: str, version_id: str) -> Response:
-    """Copy a version to make it the latest, which moves no data.
+    """Copy a version with all its properties to make it the latest.
 
     While versioning is suspended, the copy replaces the `null` version, so it needs confirmation.
     """
@@ -230,8 +246,10 @@ async def _restore(context: PageRequest, name: str, version_id: str) -> Response
             "Restore",
             object_url(bucket.name, name),
         )
+    headers = (await bucket.request("HEAD", name, query={"versionId": version_id})).headers
+    query = await preserving_parameters(bucket, name, headers, version_id)
     source = f"/{quote(bucket.name)}/{quote(name)}?versionId={quote(version_id)}"
-    await bucket.request("PUT", name, query={"x-amz-copy-source": source})
+    await bucket.request("PUT", name, query=query | {"x-amz-copy-source": source})
     return login.redirect(object_url(bucket.name, name))
 
 
@@ -247,7 +265,14 @@ async def _remove(context: PageRequest, name: str, version_id: str) -> Response:
         )
     bucket = await bucket_of(context)
     query = {"versionId": version_id, **(BYPASS if context.field("bypass") else {})}
-    await bucket.request("DELETE", name, query=query)
+    if version_id == NULL_VERSION and context.field("changed"):
+        query["x-amz-if-match-last-modified-time"] = context.field("changed")
+    try:
+        await bucket.request("DELETE", name, query=query)
+    except Refused as error:
+        if error.code != "PreconditionFailed":
+            raise
+        raise _replaced_error(name) from None
     if (await object_versions(bucket, name)).rows:
         return login.redirect(object_url(bucket_name, name))
     return login.redirect(bucket_url(bucket_name, name[: name.rfind("/") + 1]))
