@@ -14,6 +14,7 @@ from computed.agent.loop import Agent, CommandLog
 from computed.contract import Capacity
 from computed.service import Service as ComputeService
 from core.errors import Refused
+from dashboard.pages.compute import servers as server_list
 from dashboard.pages.compute.server_request import (
     LaunchForm,
     check_boot_volume,
@@ -205,3 +206,42 @@ def test_members_only_list_flavors(project: Project) -> None:
     assert "tiny 1 64 MB 1 GB Public large" in page.main
     assert page.values("//main//button[not(@data-copy)]") == []
     assert member.post("/console/flavors", name="x", vcpus="1", ram="1", disk="1").status == 400
+
+
+def test_stack_update_confirms_every_rebuild(project: Project) -> None:
+    """New user data can erase the boot disk, and a server's type can have any name."""
+    admin = project.admin
+    properties = {
+        "image": "linux",
+        "flavor": "tiny",
+        "networks": [{"network": "own"}],
+        "user_data": {"get_param": "script"},
+        "user_data_update_policy": "REBUILD",
+    }
+    stack = {
+        "stack_name": "rebuilt",
+        "environment": {"resource_registry": {"My::Server": "OS::Nova::Server"}},
+        "template": {
+            "heat_template_version": "2018-08-31",
+            "parameters": {"script": {"type": "string", "default": "one"}},
+            "resources": {"app": {"type": "My::Server", "properties": properties}},
+        },
+    }
+    owner = project.get(f"{NETWORK}/networks/{project.bare}")["network"]["project_id"]
+    created = project.site.call_api(admin, "POST", f"/orchestration/v1/{owner}/stacks", stack)
+    path = f"/console/stack/{created.body['stack']['id']}"
+    admin.until(path, "completed successfully")
+    page = admin.post(f"{path}/update", **{"parameter.script": "two"})
+    assert "app My::Server Rebuild user_data" in page.main
+    assert page.values("//input[@name='confirmed']")
+
+
+def test_available_volume_is_offered_behind_a_full_page(
+    project: Project, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    admin = project.admin
+    admin.until(admin.post("/console/volumes", name="spare", size="1").path, "spare")
+    path = project.launch(name="busy", disk_size="1").path
+    admin.until(path, "Running")
+    monkeypatch.setattr(server_list, "ROWS_MAX", 1)
+    assert "spare, 1 GB" in admin.get(path).values("//select[@name='volume']/option/text()")

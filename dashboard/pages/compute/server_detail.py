@@ -12,6 +12,7 @@ from dashboard.render import show
 from dashboard.request_context import PageRequest, raise_for_status
 
 ACTIONS_MAX = 25  # Rows per page of the history.
+AVAILABLE_VOLUMES_MAX = 500  # Options of the attach form, within the page size budget.
 REASONS_MAX = 2  # The reason for each failure costs an API call.
 ACTION_LABELS = {
     "confirmResize": "Confirm resize",
@@ -78,12 +79,19 @@ async def list_security_groups(context: PageRequest, server_id: str) -> list[dic
     return sorted(groups, key=lambda group: str(group["name"]))
 
 
-async def _list_volumes(context: PageRequest) -> list[dict[str, Any]]:
+async def _list_volumes(context: PageRequest) -> tuple[list[dict[str, Any]], bool]:
+    """Return the newest volumes and the available ones, and True if more volumes are available."""
     if not context.session.offers("volumes"):
-        return []
-    path = f"/volume/v3/{context.session.project_id}/volumes/detail?limit={servers.ROWS_MAX}"
-    reply = await context.call_api("GET", path)
-    return list(raise_for_status(servers.VOLUMES, reply).body["volumes"])
+        return [], False
+    path = f"/volume/v3/{context.session.project_id}/volumes/detail"
+    volumes: dict[str, dict[str, Any]] = {}
+    for query in (f"limit={servers.ROWS_MAX}", f"status=available&limit={AVAILABLE_VOLUMES_MAX}"):
+        reply = await context.call_api("GET", f"{path}?{query}")
+        listing = raise_for_status(servers.VOLUMES, reply).body
+        volumes |= {volume["id"]: volume for volume in listing["volumes"]}
+        if "volumes_links" not in listing:
+            break
+    return list(volumes.values()), "volumes_links" in listing
 
 
 async def _image_name(context: PageRequest, server_info: dict[str, Any]) -> str:
@@ -99,7 +107,7 @@ async def server(
 ) -> Response:
     """Render a server's overview, below any private key that was just generated."""
     server_info = await servers.get_server(context)
-    volumes, groups, image_name = await asyncio.gather(
+    (volumes, has_more_free), groups, image_name = await asyncio.gather(
         _list_volumes(context),
         list_security_groups(context, server_info["id"]),
         _image_name(context, server_info),
@@ -120,6 +128,7 @@ async def server(
         boot_volume_id=boot_volume_id,
         boot_volume=next((volume for volume in volumes if volume["id"] == boot_volume_id), None),
         free=[volume for volume in volumes if volume["status"] == "available"],
+        has_more_free=has_more_free,
         groups=groups,
         image_name=image_name,
         new_key_pair=new_key_pair,
