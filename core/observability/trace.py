@@ -91,14 +91,14 @@ class Trace:
         """
         start_s = self.calls[0].began_s
         period_s = (self.calls[-1].began_s - start_s) / PERIODS or 1.0
-        kept: dict[tuple[int, bool], Call] = {}
+        call_by_period: dict[tuple[int, bool], Call] = {}
         for call in self.calls:
             key = int((call.began_s - start_s) / period_s), not call.ended_s
-            other = kept.setdefault(key, call)
+            other = call_by_period.setdefault(key, call)
             if call.ended_s - call.began_s > other.ended_s - other.began_s:
-                kept[key] = call
-        self.omitted_count += len(self.calls) - len(kept)
-        self.calls = sorted(kept.values(), key=attrgetter("began_s"))
+                call_by_period[key] = call
+        self.omitted_count += len(self.calls) - len(call_by_period)
+        self.calls = sorted(call_by_period.values(), key=attrgetter("began_s"))
 
     def timed(
         self, reply: Callable[[T], None], operation: int, target: str, device: int

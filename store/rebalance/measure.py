@@ -80,10 +80,13 @@ def movement(
 ) -> Movement:
     """Measure the data that the last ring change must still move.
 
-    An old device deletes a piece only once all primary devices hold it, so the data left on the old
-    device is the data to move. While one of these devices does not respond, nothing is deleted, so
-    the data that the new device lacks is counted instead. Because clients keep writing, a new
-    device counts as complete once it has FULL_SHARE of the pieces.
+    An old device deletes a piece only once all primary devices hold it, so the pieces left on the
+    old device are the pieces to move. While one of these devices does not respond, nothing is
+    deleted, so the data that the new device lacks is counted instead. Because clients keep writing,
+    a new device counts as complete once it has FULL_SHARE of the pieces.
+
+    `size_bytes` excludes the bytes that have arrived, so it can be 0 before the move is `done`.
+    Use it only to report progress.
 
     `goal_devices` are the devices that hold data in the goal ring. A move is ignored if its
     destination is not among them and does not respond, because the next change redirects it.

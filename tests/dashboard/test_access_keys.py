@@ -55,8 +55,8 @@ def test_rejected_form_keeps_its_values(
     fields = FORM | changes
     page = admin.post(KEYS, **fields)
     assert (page.status, reason in page.main) == (400, True)
-    shown = page.values("//form[@class='stack spaced']//input[@checked or not(@type)]/@value")
-    assert shown == list(filter(None, map(fields.get, FORM)))
+    values = page.values("//form[@class='stack spaced']//input[@checked or not(@type)]/@value")
+    assert values == list(filter(None, map(fields.get, FORM)))
 
 
 def test_bucket_beyond_the_list_can_be_preselected_or_typed(

@@ -20,9 +20,9 @@ async def list_flavors(context: PageRequest) -> list[dict[str, Any]]:
 async def list_images(context: PageRequest) -> list[dict[str, Any]]:
     """Return the active images to offer for a server.
 
-    The API lists every project's images for an administrator, who could select one with a
-    misleading name. Administrators therefore get only the project's own images, then public ones,
-    then shared ones.
+    The API lists every project's images for an administrator, including images with misleading
+    names. Administrators therefore get only the project's own images, then public ones, then shared
+    ones.
     """
 
     async def listed(query: str) -> list[dict[str, Any]]:
