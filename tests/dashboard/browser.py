@@ -14,6 +14,8 @@ from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud
 
 PACKAGES = ("playwright==1.66.1", "axe-playwright-python==0.1.8")
+# The Debian package and its command. Full Chromium also renders its own toolbar for each window.
+BROWSER = "chromium-headless-shell"
 TIMEOUT_MS = 180_000  # Only a backstop: tests wait for elements, never for a time.
 CSP_VIOLATION_SCRIPT = """addEventListener("securitypolicyviolation", (event) =>
     console.error(`Content Security Policy: ${event.violatedDirective} ${event.blockedURI}`))"""
@@ -22,13 +24,13 @@ CSP_VIOLATION_SCRIPT = """addEventListener("securitypolicyviolation", (event) =>
 @contextlib.contextmanager
 def launch() -> Iterator[Any]:
     """Start a headless browser, installing any missing dependencies."""
-    tool_install.debian(lambda: set() if shutil.which("chromium") else {"chromium"})
+    tool_install.debian(lambda: set() if shutil.which(BROWSER) else {BROWSER})
     commands = tool_install.environment(Path("/var/tmp/ringstack-tests-browser"), *PACKAGES)
     for directory in commands.parent.glob("lib/python*/site-packages"):
         site.addsitedir(str(directory))
     with importlib.import_module("playwright.sync_api").sync_playwright() as playwright:
         chromium = playwright.chromium.launch(
-            executable_path=shutil.which("chromium"), args=["--no-sandbox"]
+            executable_path=shutil.which(BROWSER), args=["--no-sandbox"]
         )
         yield chromium
         chromium.close()

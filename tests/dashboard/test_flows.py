@@ -26,7 +26,7 @@ from urllib.request import urlopen
 import pytest
 
 from dashboard.pages.compute.stack_creation import EXAMPLE_TEXTS
-from tests.dashboard.browser import origin_of
+from tests.dashboard.browser import log_in, origin_of, watch_problems
 from tests.dashboard.cloud_resources import (
     LIST_PATHS,
     TRANSITIONAL_STATUS,
@@ -396,6 +396,16 @@ def twins(cloud: RunningCloud) -> Iterator[tuple[Twin, Twin]]:
     web.close()
 
 
+@pytest.fixture(scope="module")
+def browser_context(chromium: Any, cloud: RunningCloud) -> Iterator[Any]:
+    """A browser session of the administrator. Any problem on any page fails the module."""
+    with chromium.new_context(accept_downloads=True) as context:
+        problems = watch_problems(context, cloud)
+        log_in(context, cloud).goto("data:text/plain,")
+        yield context
+    assert problems == []
+
+
 def parse_pairs(text: str, twin: Twin) -> dict[str, str]:
     return dict(pair.split("=", 1) for pair in shlex.split(text.format_map(twin)))
 
@@ -471,7 +481,7 @@ def run_in_terminal(lines: str, cloud: RunningCloud, home: Path) -> str:
     return output.decode()
 
 
-def run_flow(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> list[str]:
+def run_flow(browser_context: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> list[str]:
     """Run a flow for one twin, wait for its state to change, and return the state."""
 
     def unnamed_ids() -> set[str]:
@@ -483,14 +493,16 @@ def run_flow(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> list[str
         return now != before and not TRANSITIONAL_STATUS.search("\n".join(now[1]))
 
     before, others = (twin.rows(flow.compared.split()[0]), twin.state(flow.compared)), unnamed_ids()
-    page.goto(f"{origin_of(cloud)}/console/{flow.page.format_map(twin)}")
-    for name in flow.first:
-        find_control(page, name, twin).click()
-        page.wait_for_load_state()
-    if twin.name == BY_FORM:
-        submit_form(page, flow, twin)
-    else:
-        run_displayed_command(page, flow, twin, cloud)
+    # Each twin gets its own tab, because a page that reloads itself can block the next navigation.
+    with browser_context.new_page() as page:
+        page.goto(f"{origin_of(cloud)}/console/{flow.page.format_map(twin)}")
+        for name in flow.first:
+            find_control(page, name, twin).click()
+            page.wait_for_load_state()
+        if twin.name == BY_FORM:
+            submit_form(page, flow, twin)
+        else:
+            run_displayed_command(page, flow, twin, cloud)
     wait_until(is_done)
     assert is_done()
     return twin.state(flow.compared)
@@ -498,7 +510,9 @@ def run_flow(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> list[str
 
 @pytest.mark.parametrize("name", FLOWS)
 def test_command_has_same_effect_as_form(
-    name: str, page: Any, twins: tuple[Twin, Twin], cloud: RunningCloud
+    name: str, browser_context: Any, twins: tuple[Twin, Twin], cloud: RunningCloud
 ) -> None:
-    form_state, command_state = (run_flow(page, FLOWS[name], twin, cloud) for twin in twins)
+    form_state, command_state = (
+        run_flow(browser_context, FLOWS[name], twin, cloud) for twin in twins
+    )
     assert command_state == form_state
