@@ -81,9 +81,7 @@ async def get_session_token(request: IamRequest) -> Result:
             "AccessDenied", "Cannot call GetSessionToken with session credentials", 403
         )
     seconds = request.integer("DurationSeconds", SESSION_S, SESSION_MIN_S, SESSION_MAX_S)
-    issued = sessions.issue_session(
-        request.identity_service, request.signer.identity.access_key, seconds
-    )
+    issued = sessions.issue_session(request.identity_service, request.signer, seconds)
     return {"Credentials": _render_credentials(issued)}
 
 
@@ -114,9 +112,8 @@ async def assume_role(request: IamRequest) -> Result:
     seconds = request.integer("DurationSeconds", min(ROLE_S, max_s), SESSION_MIN_S, max_s)
     issued = sessions.issue_session(
         request.identity_service,
-        request.signer.identity.access_key,
+        request.signer,
         seconds,
-        ends_us=request.signer.ends_us,
         role_id=role["id"],
         name=name,
         policy=_session_policy(request),

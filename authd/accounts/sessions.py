@@ -16,6 +16,7 @@ import msgspec
 
 from authd.service import Service
 from authd.vault import Vault
+from core.auth.identity_wire import KeyReply
 from core.errors import Corrupt
 
 TOKEN_CHARS_MAX = 8192
@@ -33,6 +34,7 @@ class Session(msgspec.Struct, array_like=True, frozen=True):
         role_id: The assumed role, or "" if no role was assumed.
         name: The role session name.
         policy: The session policy, which limits the role's permissions, or "" for no limit.
+        owner_id: The user of the key `parent`. Older releases neither write nor check this field.
     """
 
     secret: str
@@ -41,6 +43,7 @@ class Session(msgspec.Struct, array_like=True, frozen=True):
     role_id: str = ""
     name: str = ""
     policy: str = ""
+    owner_id: str = ""
 
 
 class IssuedSession(NamedTuple):
@@ -53,20 +56,21 @@ class IssuedSession(NamedTuple):
 
 def issue_session(
     service: Service,
-    parent: str,
+    signer: KeyReply,
     seconds: int,
     *,
-    ends_us: int = 0,
     role_id: str = "",
     name: str = "",
     policy: str = "",
 ) -> IssuedSession:
-    """Create a session that lasts `seconds`, but not beyond a nonzero `ends_us`."""
+    """Create a session that lasts `seconds`, but not beyond the expiry of the `signer`."""
     end_us = service.now_us() + seconds * SECOND_US
     random = service.env.random_bytes
     access = ACCESS_KEY_PREFIX + base64.b32encode(random(10)).decode()
     secret = base64.b64encode(random(30)).decode()
-    session = Session(secret, parent, min(end_us, ends_us or end_us), role_id, name, policy)
+    end_us = min(end_us, signer.ends_us or end_us)
+    parent, owner_id = signer.identity.access_key, (signer.parent or signer.identity).user_id
+    session = Session(secret, parent, end_us, role_id, name, policy, owner_id)
     blob = msgspec.json.encode(session).decode()
     ciphertext = service.vault.encrypt(_vault_name(access), blob)
     return IssuedSession(access, base64.b64encode(ciphertext).decode(), session)

@@ -106,12 +106,23 @@ async def get_key_holder(service: Service, access: str, token: str = "") -> KeyR
         return await _lookup_access_key(service, access)
     session = sessions.decrypt_session(service.vault, access, token)
     parent = None if session is None else await _lookup_access_key(service, session.parent)
-    if session is None or parent is None:
+    if session is None or parent is None or not _is_issued_by(session, parent):
         return None
     if session.role_id:
         return await _lookup_role_session(service, session, parent)
     ends_us = min(session.ends_us, parent.ends_us or session.ends_us)
     return msgspec.structs.replace(parent, secret=session.secret, ends_us=ends_us)
+
+
+def _is_issued_by(session: Session, parent: KeyReply) -> bool:
+    """Return False if the session was issued for another user's key with the same ID.
+
+    A session without an owner comes from a release that has no scoped keys. Any user can create an
+    EC2 credential with the ID of a scoped key, and that release issues sessions for it.
+    """
+    if not session.owner_id:
+        return not parent.is_scoped
+    return session.owner_id == parent.identity.user_id
 
 
 async def _lookup_access_key(service: Service, access: str) -> KeyReply | None:

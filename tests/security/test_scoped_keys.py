@@ -15,8 +15,11 @@ from botocore.awsrequest import AWSResponse
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
+from authd.accounts import sessions
 from authd.credential import credentials
 from authd.credential.access_keys import cached_key_lookup, get_signer
+from core.auth.identity import Identity
+from core.auth.identity_wire import KeyReply
 from core.http.client import Reply
 from core.timestamps import format_seconds
 from tests.support.console_objects import ConsoleObjectStore
@@ -203,6 +206,15 @@ def test_session_keeps_the_scope_and_ends_with_the_key(cloud: Cloud) -> None:
     assert error_of(s3.get_object, Bucket="photos", Key="one") == "AccessDenied"
     cloud.admin("DELETE", f"/v3/users/{cloud.ada.id}/access_keys/{key.access}")
     assert error_of(s3.list_buckets) == "InvalidToken"
+
+
+@pytest.mark.parametrize("owner_id", ["", "attacker"])
+def test_session_of_another_key_with_the_same_id_is_rejected(cloud: Cloud, owner_id: str) -> None:
+    """The previous release issues sessions for an EC2 credential that has a scoped key's ID."""
+    attacker = Identity(user_id=owner_id, access_key=cloud.key("read").access)
+    issued = sessions.issue_session(cloud.authority, KeyReply("secret", attacker), 900)
+    s3 = cloud.s3(Key(issued.access, issued.session.secret, issued.token))
+    assert error_of(s3.get_object, Bucket="photos", Key="one") == "InvalidToken"
 
 
 def test_key_is_not_an_ec2_credential(cloud: Cloud) -> None:
