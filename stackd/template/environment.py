@@ -184,12 +184,11 @@ class _Merger:
         if kind == "boolean":
             text = f"Invalid merge strategy 'merge' for parameter '{name}'."
             raise TemplateFault(text, kind="InvalidMergeStrategyForParam")
-        old, new = (
-            convert_value({"type": kind}, value, f"environment.{name}") for value in (old, new)
-        )
+        schema = {"type": kind, "hidden": True}  # Any template may declare the parameter as hidden.
+        old, new = (convert_value(schema, value, f"environment.{name}") for value in (old, new))
         if kind == "number":
             # Converting again rejects an infinite sum.
-            return convert_value({"type": kind}, str(old + new), f"environment.{name}")
+            return convert_value(schema, str(old + new), f"environment.{name}")
         if isinstance(old, dict) and isinstance(new, dict) and not is_deep:
             return old | {key: value for key, value in new.items() if value is not None}
         return _deep_merge(old, new)

@@ -159,15 +159,22 @@ def convert_value(schema: Mapping[str, Any], value: Any, path: str) -> Any:
     """Convert a value to its parameter's type and check all constraints.
 
     Raises:
-        TemplateFault: The value has the wrong type or violates a constraint.
+        TemplateFault: The value has the wrong type or violates a constraint. The message reveals
+            neither the value of a hidden parameter nor its length.
     """
-    typed_value = _convert_type(str(schema["type"]), value, path)
+    kind, is_hidden = str(schema["type"]), bool(schema.get("hidden"))
+    typed_value = _convert_type(kind, value, path, is_hidden=is_hidden)
     for constraint in schema.get("constraints") or ():
-        _check_constraint(str(schema["type"]), section(constraint, path), typed_value, path)
+        _check_constraint(kind, section(constraint, path), typed_value, path, is_hidden=is_hidden)
     return typed_value
 
 
-def _convert_type(kind: str, value: Any, path: str) -> Any:
+def _value_fault(subject: str, reason: str, path: str, *, is_hidden: bool) -> TemplateFault:
+    """Return the error for a rejected value. Only `subject` may contain the value."""
+    return TemplateFault(f"{'the value' if is_hidden else subject} {reason}", path)
+
+
+def _convert_type(kind: str, value: Any, path: str, *, is_hidden: bool = False) -> Any:
     match kind:
         case "string":
             if isinstance(value, (dict, list)):
@@ -185,11 +192,12 @@ def _convert_type(kind: str, value: Any, path: str) -> Any:
                     else float(str(value))
                 )
             except ValueError:
-                raise TemplateFault(f'"{value}" is not a number', path) from None
+                fault = _value_fault(f'"{value}"', "is not a number", path, is_hidden=is_hidden)
+                raise fault from None
         case "boolean":
             text = str(value).strip().lower()
             if text not in (*TRUE, *FALSE):
-                raise TemplateFault(f'"{value}" is not a boolean', path)
+                raise _value_fault(f'"{value}"', "is not a boolean", path, is_hidden=is_hidden)
             return text in TRUE
         case "comma_delimited_list":
             if isinstance(value, list):
@@ -213,7 +221,9 @@ def _step_and_offset(modulo: Mapping[str, Any], path: str) -> list[Any]:
     return [_convert_type("number", modulo[part], path) for part in ("step", "offset")]
 
 
-def _check_constraint(kind: str, constraint: Mapping[str, Any], value: Any, path: str) -> None:
+def _check_constraint(
+    kind: str, constraint: Mapping[str, Any], value: Any, path: str, *, is_hidden: bool
+) -> None:
     """Raise TemplateFault if `value` violates the constraint.
 
     `stackd.custom_constraints` checks `custom_constraint` separately.
@@ -221,8 +231,10 @@ def _check_constraint(kind: str, constraint: Mapping[str, Any], value: Any, path
     description = constraint.get("description")
     items = value if isinstance(value, list) else [value]
 
-    def refuse(reason: str) -> TemplateFault:
-        return TemplateFault(str(description or reason), path)
+    def refuse(subject: str, reason: str) -> TemplateFault:
+        if description:
+            return TemplateFault(str(description), path)
+        return _value_fault(subject, reason, path, is_hidden=is_hidden)
 
     if (allowed := constraint.get("allowed_values")) is not None:
         item_type = "string" if kind == "comma_delimited_list" else kind
@@ -231,21 +243,22 @@ def _check_constraint(kind: str, constraint: Mapping[str, Any], value: Any, path
         }
         for item in items:
             if str(item) not in allowed_texts and item not in allowed:
-                raise refuse(f'"{item}" is not an allowed value {allowed}')
+                raise refuse(f'"{item}"', f"is not an allowed value {allowed}")
     pattern = constraint.get("allowed_pattern")
     if pattern is not None and not all(matches_pattern(pattern, item, path) for item in items):
-        raise refuse(f'"{value}" does not match pattern "{pattern}"')
+        raise refuse(f'"{value}"', f'does not match pattern "{pattern}"')
     if (bounds := constraint.get("range")) is not None:
         low, high = range_bounds(bounds, path)
         if (low is not None and value < low) or (high is not None and value > high):
-            raise refuse(f"{value} is out of range (min: {low}, max: {high})")
+            raise refuse(str(value), f"is out of range (min: {low}, max: {high})")
     if (bounds := constraint.get("length")) is not None:
         low, high = range_bounds(bounds, path)
         if not isinstance(value, str | list | dict):
-            raise refuse("the value has no length")
+            raise refuse("the value", "has no length")
         if len(value) < (low or 0) or (high is not None and len(value) > high):
-            raise refuse(f"length ({len(value)}) is out of range (min: {low}, max: {high})")
+            reason = "has a length that is out of range" if is_hidden else "is out of range"
+            raise refuse(f"length ({len(value)})", f"{reason} (min: {low}, max: {high})")
     if modulo := constraint.get("modulo"):
         step, offset = _step_and_offset(modulo, path)
         if value % step != offset:
-            raise refuse(f"{value} is not a multiple of {step} with an offset of {offset}")
+            raise refuse(str(value), f"is not a multiple of {step} with an offset of {offset}")

@@ -57,6 +57,19 @@ def test_nested_stack_error_does_not_quote_hidden_value(site: OrchestrationHarne
     assert SECRET not in str([site.show_stack(), site.resources()["it"]["resource_status_reason"]])
 
 
+def test_generated_value_of_a_nested_hidden_parameter_is_not_quoted(
+    site: OrchestrationHarness,
+) -> None:
+    """The parent has no hidden parameter, so it cannot mask the value."""
+    inner = INNER | {"parameters": {"url": URL_PARAMETER | {"hidden": True}}}
+    template = template_of(
+        source=heat_test_resource(value=f"{SECRET} "),
+        it=resource("in.yaml", url={"get_attr": ["source", "output"]}),
+    )
+    reason = site.make(template, files={"in.yaml": json.dumps(inner)})["stack_status_reason"]
+    assert ("does not match pattern" in reason, SECRET in reason) == (True, False)
+
+
 @pytest.mark.parametrize("end", ["", "/preview"])
 def test_rejected_update_does_not_quote_hidden_value(site: OrchestrationHarness, end: str) -> None:
     length = {"if": [{"equals": [{"get_param": "user"}, "x"]}, {"get_param": "secret"}, 5]}

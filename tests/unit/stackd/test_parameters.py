@@ -65,6 +65,26 @@ def test_values_violating_constraints_are_rejected(constraint: dict[str, Any], g
         convert_value({"type": "string", "constraints": [constraint]}, given, "p")
 
 
+@pytest.mark.parametrize(
+    ("kind", "constraint", "given"),
+    [
+        ("number", {}, "x7"),
+        ("boolean", {}, "x7"),
+        ("string", {"allowed_pattern": "[a-z]+"}, "x7"),
+        ("string", {"length": {"min": 9}}, "x" * 7),
+        ("comma_delimited_list", {"allowed_values": ["a"]}, "a,x7"),
+        ("number", {"range": {"max": 5}}, 7),
+        ("number", {"modulo": {"step": 2, "offset": 0}}, 7),
+    ],
+)
+def test_error_quotes_a_value_unless_it_is_hidden(kind: str, constraint: Any, given: Any) -> None:
+    for is_hidden in (False, True):
+        schema = {"type": kind, "hidden": is_hidden, "constraints": [constraint]}
+        with pytest.raises(TemplateFault) as caught:
+            convert_value(schema, given, "p")
+        assert ("7" in caught.value.message) != is_hidden
+
+
 def test_unknown_constraint_is_rejected_by_name() -> None:
     """A template author must not rely on a constraint that is ignored."""
     schema = {"type": "string", "constraints": [{"allowed_value": ["a"]}]}
