@@ -18,8 +18,13 @@ CONSOLE_LOGINS = {
     "/console/enter": "log in to the console",
     "/console/logout": "log out of the console",
 }
-# Requests that use POST but change nothing.
-READS = re.compile(r"os-getConsoleOutput |os-show_image_metadata |.*/(preview|validate)\Z")
+# Requests that are audited but change nothing. The paths are exact, because a resource can also be
+# named "preview".
+READS = re.compile(
+    r"(os-getConsoleOutput|os-show_image_metadata) .*"
+    r"|POST /orchestration/v1/[^/]+/(validate|stacks/preview)"
+    r"|(PUT|PATCH) /orchestration/v1/[^/]+/stacks/[^/]+(/(?!resources/)[^/]+)?/preview"
+)
 PAST_TENSES = {"log": "logged", "run": "ran", "set": "set", "reset": "reset", "stop": "stopped"}
 PAST_TENSES |= {"rebuild": "rebuilt", "apply": "applied", "cancel": "cancelled"}
 METHOD_VERBS = {"POST": "create", "PUT": "update", "PATCH": "update", "DELETE": "delete"}
@@ -135,7 +140,7 @@ def is_activity(event: Event) -> bool:
         return succeeded and resource in CONSOLE_LOGINS
     if resource.endswith("/auth/tokens") and "parent_request_id" in event:
         return not succeeded
-    is_read = READS.match(f"{event['action']} {resource}") and succeeded
+    is_read = READS.fullmatch(f"{event['action']} {resource}") and succeeded
     return not is_read
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from apid.operate.activity_text import Reference, phrase_of
+from apid.operate.activity_text import Reference, is_activity, phrase_of
 
 ID, OTHER = "a" * 32, "b" * 32
 NAMES = {Reference("server", ID): "web", Reference("user", ID): "{ann}"}
@@ -30,3 +30,22 @@ SUMMARIES = {
 def test_summary(line: str) -> None:
     event = dict(zip(("api", "action", "resource"), line.split(" "), strict=True))
     assert phrase_of(event).summary(NAMES, succeeded=True) == SUMMARIES[line]
+
+
+@pytest.mark.parametrize(
+    ("line", "is_change"),
+    [
+        ("orchestration POST /orchestration/v1/p/validate", False),
+        ("orchestration POST /orchestration/v1/p/stacks/preview", False),
+        ("orchestration PATCH /orchestration/v1/p/stacks/shop/id/preview", False),
+        ("compute os-getConsoleOutput /compute/v2.1/servers/id/action", False),
+        ("orchestration DELETE /orchestration/v1/p/stacks/preview", True),
+        ("orchestration PUT /orchestration/v1/p/stacks/preview", True),
+        ("orchestration PATCH /orchestration/v1/p/stacks/shop/resources/preview", True),
+        ("compute DELETE /compute/v2.1/os-keypairs/validate", True),
+        ("s3 PutBucketPolicy AUTH_a/preview", True),
+    ],
+)
+def test_name_of_a_resource_does_not_hide_its_changes(line: str, is_change: bool) -> None:
+    event = dict(zip(("api", "action", "resource"), line.split(" "), strict=True))
+    assert is_activity(event | {"result": "success"}) == is_change
