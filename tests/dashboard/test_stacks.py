@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -218,6 +219,33 @@ def test_unused_and_ambiguous_files_are_rejected() -> None:
         files_by_path(Source("{get_file: b.sh}", {"a.sh": ""}))
     with pytest.raises(Refused, match=r"several files named a\.sh"):
         files_by_path(Source("[{get_file: web/a.sh}, {get_file: db/a.sh}]", {"a.sh": ""}))
+
+
+def test_matching_files_to_paths_takes_linear_time() -> None:
+    template = " ".join(f"type:d/{number}" for number in range(30_000))
+    start_s = time.thread_time()
+    files = files_by_path(Source(template, {str(number): "" for number in range(290)}))
+    assert (len(files), time.thread_time() - start_s < 0.5) == (580, True)
+
+
+def test_size_of_the_form_is_limited(user: ConsoleUser) -> None:
+    """Rendering the options of a list takes quadratic time, on the thread of all APIs."""
+
+    def form_for(parameters: dict[str, Any], **fields: str) -> LoadedPage:
+        template = json.dumps({"heat_template_version": "2018-08-31", "parameters": parameters})
+        return user.post("/console/stacks", template=template, shown_parameters="none", **fields)
+
+    def list_of(allowed: list[str]) -> dict[str, Any]:
+        return {"type": "comma_delimited_list", "constraints": [{"allowed_values": allowed}]}
+
+    many = [str(number) for number in range(2001)]
+    lists = {"allowed": list_of(many), "selected": list_of(["a"]), "short": list_of(["a"])}
+    form = form_for(lists, **{"parameter.selected": ",".join(many)})
+    checkboxes = "//input[@type='checkbox'][starts-with(@name, 'parameter.')]/@name"
+    assert form.values(checkboxes) == ["parameter.short"]
+    assert form.values("//input[@name='parameter.selected']/@value") == [",".join(many)]
+    form = form_for({f"p{number}": {"type": "string"} for number in range(251)})
+    assert (form.status, "more than 250 parameters" in form.main) == (400, True)
 
 
 def test_cloudformation_template(site: ConsoleHarness, user: ConsoleUser) -> None:

@@ -53,6 +53,7 @@ class StackForm:
         uploaded = unix_newlines(context.field("template_file"))
         files = merge_files(context.form.get("kept_file", []), context.uploads.get("files", []))
         self.source = Source(uploaded or self._pasted or template, files)
+        self._files: dict[str, str] = {}  # The uploaded files by path, set by `validate`.
         self.validation: dict[str, Any] | None = None
         self.parameters: list[Parameter] = []
         self.name = context.field("name")
@@ -64,7 +65,8 @@ class StackForm:
     async def validate(self) -> None:
         """Validate the template and create the parameter fields. Raises Refused."""
         self._check_template_fields()
-        body: dict[str, Any] = {"template": self.source.template, "files": self._files()}
+        self._files = await self._context.console.env.offload(self._files_by_path)
+        body: dict[str, Any] = {"template": self.source.template, "files": self._files}
         stored_values: dict[str, Any] = {}
         if self.stored is not None:
             environment = self.stored.environment
@@ -77,7 +79,11 @@ class StackForm:
                     name: value for name, value in defaults.items() if value != MASK
                 },
             }
-        validation = self.validation = await call_api(self._context, "POST", "/validate", body)
+        validation = await call_api(self._context, "POST", "/validate", body)
+        if len(validation["Parameters"]) > (limit := stack_parameters.PARAMETERS_MAX):
+            message = f"The template has more than {limit} parameters. Use the openstack command."
+            raise Refused("TooMany", message)
+        self.validation = validation
         self.parameters = stack_parameters.parameters_of(
             validation["Parameters"], stored_values, self._fields
         )
@@ -93,7 +99,7 @@ class StackForm:
         elif not self.source.template or ("template" in self._fields and not self._pasted):
             raise Refused("NoTemplate", "Upload a template file or paste a template.")
 
-    def _files(self) -> dict[str, str]:
+    def _files_by_path(self) -> dict[str, str]:
         if self.stored is None:
             return files_by_path(self.source)
         registry = json.dumps(self.stored.environment["resource_registry"], ensure_ascii=False)
@@ -135,8 +141,8 @@ class StackForm:
         # A member that sends a template or files loses the hidden values of an administrator.
         if self.stored is None or self.source.template != self.stored.template:
             body["template"] = self.source.template
-        if files := self._files():
-            body["files"] = files
+        if self._files:
+            body["files"] = self._files
         if self.timeout or (self.stored is not None and self.stored.stack["timeout_mins"]):
             if not is_number(self.timeout) or not 1 <= int(self.timeout) <= TIMEOUT_MINUTES_MAX:
                 message = f"The timeout must be from 1 to {TIMEOUT_MINUTES_MAX} minutes."
@@ -147,6 +153,7 @@ class StackForm:
     async def show(self, status: int = 200, **template_vars: Any) -> Response:
         """Render the form. Without a valid template, it has no parameter fields."""
         await add_resource_choices(self._context, self.parameters)
+        stack_parameters.limit_options(self.parameters)
         validation = self.validation or {}
         was_first_step = self._context.field("shown_parameters") == NO_PARAMETERS_SHOWN
         variables = {

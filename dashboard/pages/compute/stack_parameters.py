@@ -20,6 +20,8 @@ PLAIN_PREFIX, SECRET_PREFIX = "parameter.", "secret."
 MASK = "******"
 TRUE_WORDS = frozenset({"t", "true", "on", "y", "yes", "1"})
 SECRET_CHARS_MIN, SECRET_START_CHARS = 4, 8  # For finding secrets in error messages.
+PARAMETERS_MAX = 250  # A form can submit at most `dashboard.form_body.FIELDS_MAX` fields.
+OPTIONS_MAX = 2000  # Per form. The time to render a list is quadratic in its options.
 PARAMETER_ERROR = re.compile(
     r"Parameter '(.*?)' is invalid: (.*)|The Parameter \((.*)\) was not provided\.", re.DOTALL
 )
@@ -178,6 +180,19 @@ def parameters_of(
             parameter.choices = [Choice(text, text or "None") for text in texts]
         parameters.append(parameter)
     return parameters
+
+
+def limit_options(parameters: Sequence[Parameter]) -> None:
+    """Turn the longest lists into text fields, so that at most `OPTIONS_MAX` options remain."""
+
+    def option_count(parameter: Parameter) -> int:
+        return 0 if parameter.choices is None else len(parameter.choices) + len(parameter.selected)
+
+    total = 0
+    for parameter in sorted(parameters, key=option_count):
+        total += option_count(parameter)
+        if total > OPTIONS_MAX:
+            parameter.choices = None
 
 
 def changed_values(parameters: Sequence[Parameter]) -> dict[str, str]:

@@ -78,14 +78,15 @@ def files_by_path(source: Source, stored_texts: Iterable[str] = ()) -> dict[str,
     if not source.files:
         return {}
     texts = "\n".join((source.template, *source.files.values(), *stored_texts))
-    references = {
-        path for path in REFERENCE.findall(texts) if not path.startswith(("http://", "https://"))
-    }
+    paths_by_name: dict[str, list[str]] = {}
+    for path in dict.fromkeys(REFERENCE.findall(texts)):
+        if "/" in path and not path.startswith(("http://", "https://")):
+            paths_by_name.setdefault(path.rpartition("/")[2], []).append(path)
     files: dict[str, str] = {}
     for name, text in source.files.items():
         if name not in texts:
             raise Refused("UnusedFile", f"The template does not refer to {name}. Deselect it.")
-        paths = [path for path in references if path.endswith(f"/{name}")]
+        paths = paths_by_name.get(name, [])
         _check_same_file(name, paths)
         files |= dict.fromkeys((name, *paths), text)
     if sum(map(len, files.values())) > FILES_CHARS_MAX:
