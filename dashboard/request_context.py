@@ -6,6 +6,7 @@ other client.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import parse_qs, quote, unquote, urlencode
@@ -55,6 +56,7 @@ class ConsoleContext(NamedTuple):
         objects: The client for the object store on this machine.
         object_url: The store's public URL, if configured.
         object_port: Without `object_url`, browsers use this port on the console's host.
+        zip_downloads: The number of running ZIP downloads, by user ID.
     """
 
     env: Env
@@ -64,6 +66,7 @@ class ConsoleContext(NamedTuple):
     object_port: int
     region: str
     tickets: LoginLinks
+    zip_downloads: Counter[str]
 
 
 class PageRequest:

@@ -48,6 +48,8 @@ SWEEP_S = 1.0
 BODYLESS = frozenset({204, 304})
 # The safe methods of RFC 9110, section 9.2.1.
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
+# A handler sets this key in `Request.context` if a request with another method changes nothing.
+READ_ONLY = "read_only"
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 Handler = Callable[[Request], Awaitable[Response]]
@@ -162,8 +164,9 @@ class Connection(asyncio.Protocol, ABC):
     @property
     def _is_mutating(self) -> bool:
         """True if the current request may change state and so must run to completion."""
-        return (
-            self._current_request is not None and self._current_request.method not in SAFE_METHODS
+        request = self._current_request
+        return not (
+            request is None or request.method in SAFE_METHODS or READ_ONLY in request.context
         )
 
     def _clear_request(self) -> None:

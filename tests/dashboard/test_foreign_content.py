@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+from collections import Counter
 from typing import Any
 from urllib.request import Request as Asked
 from urllib.request import urlopen
@@ -168,9 +169,8 @@ def test_apis_receive_the_browsers_origin() -> None:
         async def respond(request: Request) -> Response:
             return Response(200, (), json.dumps(request.site).encode())
 
-        site = ConsoleContext(
-            world.env(), respond, Client("http://127.0.0.1"), "", 8080, "", LoginLinks(world.env())
-        )
+        env, objects = world.env(), Client("http://127.0.0.1")
+        site = ConsoleContext(env, respond, objects, "", 8080, "", LoginLinks(env), Counter())
         request = Request("GET", "/console/servers", "", {b"host": b"cloud.test"})
         request.scheme = "https"
         assert (

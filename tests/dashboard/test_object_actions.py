@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import datetime as dt
 import hashlib
@@ -13,9 +14,10 @@ from urllib.parse import quote, urlencode
 
 import pytest
 
-from core.errors import RingstackError
+from core.api.server import ApiServer
+from core.errors import Refused, RingstackError
 from core.http.client import Reply
-from core.http.message import Request
+from core.http.message import Request, Response
 from core.rpc.service_server import read_response_body
 from dashboard.login import validate_token
 from dashboard.pages.storage import object_move, zip_download
@@ -25,7 +27,7 @@ from dashboard.pages.storage.zip_names import entry_names
 from dashboard.request_context import PageRequest, encode_form_name
 from tests.dashboard.console_client import LoadedPage
 from tests.dashboard.test_identity_pages import add_user
-from tests.support.console_harness import ConsoleHarness, ConsoleUser
+from tests.support.console_harness import ADDRESS, TOKEN_COOKIE, ConsoleHarness, ConsoleUser
 
 HOSTILE_NAME = "a+b %41?'<img src=x>é\n.txt"
 SSE = "x-amz-server-side-encryption"
@@ -287,6 +289,62 @@ def test_change_breaks_the_zip_download(
     with pytest.raises(RingstackError):
         bucket.site.run(receive())
     assert not zipfile.is_zipfile(received)
+
+
+def test_zip_download_stops_when_the_browser_disconnects(
+    bucket: BucketFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The server normally produces the whole response to a POST, even without a client."""
+    monkeypatch.setattr(zip_download, "RANGE_BYTES", 1)
+    site, size, ended = bucket.site, 300, asyncio.Event()
+    bucket.s3("PUT", "large", bytes(size))
+    read_range = zip_download._read_range
+    starts: list[int] = []
+
+    async def read_and_yield(context: PageRequest, name: str, start: int, etag: str = "") -> Reply:
+        starts.append(start)
+        await asyncio.sleep(0)
+        return await read_range(context, name, start, etag)
+
+    async def handle(request: Request) -> Response:
+        task = asyncio.current_task()
+        assert task is not None
+        task.add_done_callback(lambda _: ended.set())
+        return await site.console.handle(request)
+
+    async def cancel_download() -> None:
+        server = ApiServer(handle)
+        reader, writer = await asyncio.open_connection(
+            "127.0.0.1", await server.listen("127.0.0.1", 0)
+        )
+        writer.write(
+            f"POST {bucket.url}/zip HTTP/1.1\r\nHost: {ADDRESS.removeprefix('http://')}\r\n"
+            f"Origin: {ADDRESS}\r\nCookie: {TOKEN_COOKIE}={bucket.admin.token}\r\n"
+            "Content-Length: 12\r\n\r\nobject=large".encode()
+        )
+        assert b" 200 " in await reader.readline()
+        writer.transport.abort()
+        await ended.wait()
+        await server.stop()
+
+    monkeypatch.setattr(zip_download, "_read_range", read_and_yield)
+    site.run(cancel_download())
+    assert len(starts) < size / 2
+    assert not site.site.zip_downloads
+
+
+def test_open_zip_downloads_are_limited_per_user(bucket: BucketFixture) -> None:
+    """Failed, finished and never started responses all release their slot."""
+    bucket.fill("one")
+    site, admin = bucket.site, bucket.admin
+    assert bucket.post("zip", object="missing").status == 404
+    first, *others = (bucket.open_zip(admin, object=["one"]) for _ in range(4))
+    with pytest.raises(Refused, match="4 ZIP downloads"):
+        bucket.open_zip(admin, object=["one"])
+    site.run(read_response_body(first))
+    for response in (*others, bucket.open_zip(admin, object=["one"])):
+        site.run(response.body.aclose())
+    assert not site.site.zip_downloads
 
 
 def test_zip_entry_names_are_safe_and_distinct() -> None:

@@ -10,6 +10,7 @@ import asyncio
 import dataclasses
 import gzip
 import threading
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -157,7 +158,7 @@ class ConsoleHarness:
         client: Any = self.store
         object_endpoint = "http://cloud.test:8080", 8080, "region"
         self.site = ConsoleContext(
-            self.env, counted, client, *object_endpoint, LoginLinks(self.env)
+            self.env, counted, client, *object_endpoint, LoginLinks(self.env), Counter()
         )
         self.console = Console(self.site)
         self._loops = [asyncio.ensure_future(work()) for work in context.loops]

@@ -11,13 +11,14 @@ import email.utils
 import io
 import stat
 import zipfile
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing, contextmanager
 from typing import Any
 from urllib.parse import quote
 
 from core.errors import Refused, Unavailable
 from core.http.client import Reply
+from core.http.listener import READ_ONLY
 from core.http.message import Response
 from dashboard import login, request_context
 from dashboard.pages.storage.bucket_paths import bucket_url, parent_folder
@@ -27,6 +28,7 @@ from dashboard.request_context import PageRequest, raise_for_status
 # These two limits bound the memory of the central directory, which ends the archive.
 ENTRIES_MAX = 20_000
 NAME_CHARS_MAX = 4_000_000
+DOWNLOADS_PER_USER_MAX = 4  # A client that stops reading holds the memory of its download.
 LISTING_PAGE_SIZE = 1000
 RANGE_BYTES = 2 << 20  # Computing the CRC of one range occupies the event loop for about 1 ms.
 EARLIEST_TIME = (1980, 1, 1, 0, 0, 0)  # The ZIP format cannot express an earlier time.
@@ -52,29 +54,54 @@ async def download_zip(context: PageRequest) -> Response:
     """Stream the form's objects and folders as a ZIP archive.
 
     Raises:
-        RingstackError: The selection is too large, or its first object cannot be read.
+        RingstackError: The selection is too large, its first object cannot be read, or the user
+            has too many running downloads.
     """
+    # Otherwise, the server would produce the whole archive after the browser has disconnected.
+    context.request.context[READ_ONLY] = True
     bucket, folders = context.path_params["bucket"], context.names("folder")
     selected = [*context.names("object"), *folders]
     if not selected:
         return login.redirect(bucket_url(bucket, "".join(context.names("prefix"))))
     parent = parent_folder(selected[0])
-    names = await _list_selection(context, parent)
-    entries = await context.console.env.offload(lambda: entry_names(list(names.values())))
-    archive = _archive(context, dict(zip(names, entries, strict=True)))
-    # A failure before the response starts can still be shown as an error page.
-    first_piece = await anext(archive)
-
-    async def body() -> AsyncIterator[bytes]:
-        async with aclosing(archive):
-            yield first_piece
-            async for piece in archive:
-                yield piece
-
     title = (selected[0] if len(selected) == 1 else parent).rstrip("/").rpartition("/")[2]
     disposition = f"attachment; filename*=UTF-8''{quote(title or bucket, safe='')}.zip"
     headers = [("Content-Type", "application/zip"), ("Content-Disposition", disposition)]
-    return Response(200, headers, body())
+    body = _response_body(context, parent)
+    await anext(body)  # A failure before the response starts can still be shown as an error page.
+    return Response(200, headers, body)
+
+
+async def _response_body(context: PageRequest, parent: str) -> AsyncGenerator[bytes, None]:
+    """Yield an empty piece once the first object has been read, and then the archive."""
+    with _download_slot(context):
+        names = await _list_selection(context, parent)
+        entries = await context.console.env.offload(lambda: entry_names(list(names.values())))
+        async with aclosing(_archive(context, dict(zip(names, entries, strict=True)))) as archive:
+            piece = await anext(archive)
+            yield b""
+            yield piece
+            async for piece in archive:
+                yield piece
+
+
+@contextmanager
+def _download_slot(context: PageRequest) -> Iterator[None]:
+    """Count a running download of the user, or raise Refused if the user has too many."""
+    running, user_id = context.console.zip_downloads, context.session.user_id
+    if running[user_id] >= DOWNLOADS_PER_USER_MAX:
+        raise Refused(
+            "TooMany",
+            f"You already have {DOWNLOADS_PER_USER_MAX} ZIP downloads running. Wait until one "
+            "has finished, or cancel it.",
+        )
+    running[user_id] += 1
+    try:
+        yield
+    finally:
+        running[user_id] -= 1
+        if not running[user_id]:
+            del running[user_id]
 
 
 async def _list_selection(context: PageRequest, parent: str) -> dict[str, str]:
