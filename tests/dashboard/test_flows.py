@@ -304,7 +304,9 @@ class Twin(dict[str, str]):
     def state(self, kinds: str) -> list[str]:
         """Return the twin's resources as sorted lines, without unique values."""
         dump = json.dumps([self.rows(kind) for kind in kinds.split()], indent=0, default=str)
-        dump = re.sub(r'("(access|secret|self)": )".*"', r"\1", dump.replace(self.name, "TWIN"))
+        # An alarm's `state_reason` depends on when its server was first measured.
+        variable_fields = r'("(access|secret|self|state_reason)": )".*"'
+        dump = re.sub(variable_fields, r"\1", dump.replace(self.name, "TWIN"))
         lines = UNIQUE_VALUES.sub("…", dump).replace(",\n", "\n").splitlines()
         return sorted(line for line in lines if CLIENT_PROPERTY_PREFIX not in line)
 
