@@ -426,6 +426,17 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleHarness, admin: Cons
     for view in views:
         page = reader.get(bucket.place + view)
         assert (view, page.status, page.values(changes)) == (view, 200, [])
+    assert reader.get(bucket.place).values("//a[@aria-label='Download a']")
+
+
+@pytest.mark.parametrize("action", ["website/serve", "access/open"])
+def test_stale_form_does_not_recreate_a_deleted_bucket(
+    site: ConsoleHarness, admin: ConsoleUser, action: str
+) -> None:
+    bucket = NewBucket(site, admin, f"stale-{action.partition('/')[0]}")
+    admin.post(f"{bucket.place}/end")
+    assert admin.post(f"{bucket.place}/{action}", index="index.html", sure="yes").status >= 400
+    assert admin.get(bucket.place).status == 404
 
 
 def test_bucket_forms_never_return_server_error(site: ConsoleHarness, admin: ConsoleUser) -> None:

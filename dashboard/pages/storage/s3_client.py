@@ -169,7 +169,9 @@ class Bucket:
         """Claim the bucket's name in the global S3 namespace with CreateBucket, or raise Refused.
 
         A container that was created through Swift has not claimed its name yet.
+        Raises NotFound if the bucket no longer exists, because CreateBucket would recreate it.
         """
+        await self.request("GET", query={"location": ""})
         try:
             await self.request("PUT")
         except Refused as error:
