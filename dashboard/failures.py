@@ -62,7 +62,7 @@ async def _failed_stacks(context: PageRequest) -> list[Failure]:
     return [
         Failure(
             f"Stack {stack['stack_name']} has failed",
-            f"{stack['stack_status']}: {stack['stack_status_reason']}",
+            stack["stack_status_reason"] or f"Its status is {stack['stack_status']}.",
             _link("stack", stack["id"]),
         )
         for stack in body["stacks"]

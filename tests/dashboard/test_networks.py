@@ -161,6 +161,9 @@ def test_security_group_rules_can_be_managed(cloud: Cloud) -> None:
     assert "Outbound SSH 10.0.0.0/8" in outbound.main
     listed = cloud.admin.get("/console/security-groups")
     assert "front TCP 8000 to 8080 from servers in front" in listed.main
+    [default_path] = listed.values("//main//a[normalize-space() = 'default']/@href")
+    labels = cloud.admin.get(default_path).values("//input[@name='rule']/@aria-label")
+    assert len(set(labels)) == len(labels)
     [group] = listed.values("//tr[contains(., 'front')]//input/@value")
     remaining = cloud.admin.post("/console/security-groups/delete", group=[group], sure="yes")
     assert "front" not in remaining.main

@@ -93,7 +93,8 @@ def rule_from_form(form: Mapping[str, str], group_id: str) -> dict[str, Any]:
             raise Refused("TwoSources", text)
         return {**rule, "remote_group_id": group_id}
     if form["source"] == "range" and not cidr:
-        raise Refused("NoSource", "Enter the CIDR, such as 192.0.2.0/24.")
+        text = "Enter the CIDR, such as 192.0.2.0/24, or 0.0.0.0/0 for any address."
+        raise Refused("NoSource", text)
     version = "IPv6" if ":" in cidr else "IPv4"
     return {**rule, "ethertype": version, "remote_ip_prefix": cidr or None}
 
