@@ -68,7 +68,8 @@ async def _lock(context: PageRequest, bucket: Bucket) -> Response | None:
     Enabling object lock and using compliance mode need confirmation, because both are irreversible.
     """
     mode, period, unit = (context.field(name) for name in ("mode", "period", "unit"))
-    if bool(mode) != bool(period.strip()):
+    has_only_unit = not mode and unit == "Years" and context.field("shown_unit") == "Days"
+    if bool(mode) != bool(period.strip()) or has_only_unit:
         text = "Default retention needs both a mode and a period. To turn it off, clear both."
         raise Refused("IncompleteRetention", text)
     if context.field("sure") != "yes" and (mode == "COMPLIANCE" or not context.field("locked")):
