@@ -36,6 +36,7 @@ from core.observability.metrics import Metrics
 from core.service.context import CatalogEntry, ServiceContext
 from core.settings.identity import IdentitySettings
 from core.settings.image import ImageSettings
+from core.settings.smtp import SmtpSettings
 from dashboard.app import Console
 from dashboard.cookies import cookie_name_for
 from dashboard.login_links import LoginLinks
@@ -92,10 +93,13 @@ def check_page(text: str) -> None:
 class ConsoleHarness:
     """A console that `ConsoleUser` objects browse.
 
-    Set `ring` to add devices for the operator pages, and `objects` to add buckets.
+    Set `ring` to add devices for the operator pages, `objects` to add buckets, and `mail` to let
+    alarms have e-mail recipients.
     """
 
-    def __init__(self, directory: Path, *, ring: bool = False, objects: bool = False) -> None:
+    def __init__(
+        self, directory: Path, *, ring: bool = False, objects: bool = False, mail: bool = False
+    ) -> None:
         self.ring = OperateHarness(directory / "ring") if ring else None
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
@@ -106,15 +110,16 @@ class ConsoleHarness:
         self.objects: ConsoleObjectStore | None = (
             None  # The object store that pages call, if enabled.
         )
-        self.run(self._open(directory, objects=objects))
+        self.run(self._open(directory, objects=objects, mail=mail))
 
-    async def _open(self, directory: Path, *, objects: bool) -> None:
+    async def _open(self, directory: Path, *, objects: bool, mail: bool) -> None:
         installation = Installation(directory)
         installation.policy.mkdir(exist_ok=True)
         config = Config(
             *("test", "127.0.0.1", 8080, 5000, "region", (), 1, "node1"),
             image=ImageSettings(download_allow=("127.0.0.0/8",)),
             identity_settings=IdentitySettings(password_expires_days=90),
+            smtp=SmtpSettings(host="127.0.0.1", sender="a@cloud.test") if mail else SmtpSettings(),
         )
         self.context = context = ServiceContext(
             self.env, self.database, installation, config, SECRETS
@@ -194,10 +199,14 @@ class ConsoleHarness:
                 thread.join(0.05)
         self.loop.close()
 
-    async def _end(self) -> None:
+    async def stop_workers(self) -> None:
+        """Stop the services' background tasks, so that only requests change the state."""
         for task in self._loops:
             task.cancel()
         await asyncio.gather(*self._loops, return_exceptions=True)
+
+    async def _end(self) -> None:
+        await self.stop_workers()
         if self.ring is not None:
             await self.ring.__aexit__()
         # Wait for connections that are closing.

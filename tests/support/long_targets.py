@@ -138,7 +138,8 @@ TARGETS = {
         "Each console form compared with its displayed command", "dashboard/test_flows.py"
     ),
     "console-tasks": Target(
-        "Daily tasks in Chromium, checked through the APIs", "dashboard/tasks/"
+        "Daily tasks in Chromium, and the effect of every form field",
+        "dashboard/tasks/ dashboard/test_every_field.py",
     ),
     "console-guests": Target(
         "The console with real guests, and markup injection",
