@@ -1,6 +1,6 @@
 """The server state machine: allowed actions, their task states and their results. Pure.
 
-`vm_state` is a server's stable state, and `task_state` is the operation in progress. The diagram in
+`vm_state` is a server's stable state, and `task_state` is the operation in progress. The table in
 docs/guides/servers.md is generated from `ACTIONS`. Names and allowed states follow the Compute API
 documentation.
 """
@@ -160,14 +160,11 @@ def check_action(action: str, vm_state: str, task_state: str | None, server_id: 
         raise conflict(f"{prefix} task_state {task_state}")
 
 
-def render_diagram() -> str:
-    """Return the state machine as a Mermaid state diagram."""
-    lines = ["stateDiagram-v2"]
-    edges: dict[tuple[str, str], list[str]] = {}
+def render_transitions() -> str:
+    """Return the actions that lead to a state as a Markdown table."""
+    lines = ["| Action | Allowed in | Resulting state |", "|---|---|---|"]
     for action in ACTIONS.values():
-        if not action.end_state or action.name == "delete":
-            continue
-        for state in action.states or ("[*]",):
-            edges.setdefault((state, action.end_state), []).append(action.name)
-    lines += [f"    {start} --> {end}: {', '.join(names)}" for (start, end), names in edges.items()]
+        if action.end_state and action.name != "delete":
+            states = ", ".join(action.states) or "(new server)"
+            lines.append(f"| `{action.name}` | {states} | {action.end_state} |")
     return "\n".join(lines)

@@ -8,7 +8,7 @@ import pytest
 
 from computed.placement.app import routes_of as placement_routes
 from computed.rules import RULES
-from computed.states import ACTIONS, STATUSES, render_diagram
+from computed.states import ACTIONS, STATUSES, render_transitions
 from core.api.action import Action, Actions
 from core.api.microversion import version_text
 from core.api.route import OWN, PUBLIC, Route
@@ -136,8 +136,8 @@ def test_conformance_page_lists_exactly_the_served_operations(shared: ComputeHar
     assert f"{len(listed)} operations" in page
 
 
-def test_documented_state_diagram_matches_the_state_table() -> None:
-    assert render_diagram() in (DOCS / "guides/servers.md").read_text()
+def test_documented_transitions_match_the_state_table() -> None:
+    assert render_transitions() in (DOCS / "guides/servers.md").read_text()
 
 
 def test_every_state_has_a_status_and_actions_use_known_states() -> None:
