@@ -20,7 +20,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # After `sudo make`, return the virtual environment to the clone's owner, who then needs no sudo.
 HAND_OVER = [ -O . ] || [ "$$(id -u)" != 0 ] || chown -hR --reference=. $(VENV)
 
-.PHONY: help setup dev guests install uninstall packages up test long fmt lint types imports tidy quick sim databases api system bench pictures docs clean
+.PHONY: help setup dev guests install uninstall packages up test long fmt lint types imports tidy quick sim databases api system bench pictures gallery docs clean
 
 help: ## List the targets
 	@awk -F':.*## ' '/^[a-z]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -102,6 +102,9 @@ bench: $(RUN_STAMP) ## Run the object storage benchmark
 
 pictures: dev ## Regenerate the screenshots in docs/guides/console.md
 	@$(BIN)/python -m tests.dashboard.pictures
+
+gallery: dev ## Save screenshots of every console page in build/gallery
+	@$(BIN)/python -m tests.dashboard.gallery
 
 docs: ## Build the documentation site in build/docs; a broken link fails the build
 	@test -x $(VENV)/docs/bin/mkdocs || { "$(PYTHON)" -m venv $(VENV)/docs && \

@@ -67,9 +67,9 @@ def watch_problems(context: Any, cloud: RunningCloud) -> list[str]:
     return problems
 
 
-def log_in(context: Any, cloud: RunningCloud) -> Any:
+def log_in(context: Any, cloud: RunningCloud, timeout_ms: int = TIMEOUT_MS) -> Any:
     """Open a new tab and log in as the cloud's administrator."""
-    context.set_default_timeout(TIMEOUT_MS)
+    context.set_default_timeout(timeout_ms)
     page = context.new_page()
     page.goto(f"{origin_of(cloud)}/console")
     page.get_by_label("User name").fill("admin")

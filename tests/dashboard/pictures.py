@@ -30,7 +30,7 @@ class Picture(NamedTuple):
     page: str
     scheme: str = "light"
     width: int = 1200
-    height: int = 770
+    height: int = 800
 
 
 SCREENSHOTS = {

@@ -1,0 +1,97 @@
+"""Realistic resources of every kind for the gallery, in addition to those of `pictures`."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from dashboard.pages.compute.stack_creation import EXAMPLE_TEXTS
+from tests.dashboard.cloud_resources import CloudResources
+from tests.support.running_cloud import RunningCloud
+
+REPORT = "reports/2026/quarterly-report-for-the-board.txt"
+TOOLS_TEMPLATE = {
+    "heat_template_version": "2018-08-31",
+    "description": "The key pair and flavor of the build servers.",
+    "resources": {
+        "key": {"type": "OS::Nova::KeyPair", "properties": {"name": "build-agent"}},
+        "flavor": {"type": "OS::Nova::Flavor", "properties": {"ram": 4096, "vcpus": 2}},
+    },
+}
+
+
+def create_documents(resources: CloudResources) -> None:
+    """Create a versioned bucket that has every kind of setting."""
+    s3, post, path = resources.s3, resources.post, "/console/bucket/documents"
+    s3.create_bucket(Bucket="documents", ObjectLockEnabledForBucket=True)
+    for name in (REPORT, REPORT, REPORT, "index.html", "draft.txt", "public/prices.csv"):
+        body = b"Revenue grew by 12% in the third quarter.\n" * 6
+        s3.put_object(Bucket="documents", Key=name, Body=body, ContentType="text/plain")
+    s3.delete_object(Bucket="documents", Key="draft.txt")
+    post(f"{path}/access/open", below="public/", sure="yes")
+    post(f"{path}/lifecycle/add", below="tmp/", days="30", sure="yes")
+    post(f"{path}/website/serve", index="index.html", error="404.html")
+    rule = {"AllowedOrigins": ["https://www.example.org"], "AllowedMethods": ["GET"]}
+    s3.put_bucket_cors(Bucket="documents", CORSConfiguration={"CORSRules": [rule]})
+
+
+def create_infrastructure(resources: CloudResources) -> None:
+    """Create a snapshot, a backup, a security group, stacks and alarms."""
+    make, post = resources.make, resources.post
+    volume_type = {"name": "with-history", "extra_specs": {"ringstack:retention_s": "3600"}}
+    resources.api_request("POST", "/volume/v3/{own}/types", {"volume_type": volume_type})
+    volume = make("volume", "volume", name="wiki-data", size=5, volume_type="with-history")
+    make("snapshot", "snapshot", name="before-upgrade", volume_id=volume)
+    make("backup", "backup", name="wiki-weekly", volume_id=volume)
+    group = make("guard", "security_group", name="web-servers", description="HTTP and HTTPS")
+    for port in (80, 443):
+        rule: dict[str, Any] = {"security_group_id": group, "direction": "ingress"}
+        rule |= {"protocol": "tcp", "port_range_min": port, "port_range_max": port}
+        body = {"security_group_rule": rule}
+        resources.api_request("POST", "/network/v2.0/security-group-rules", body)
+    make("stack", "", stack_name="staging-network", template=EXAMPLE_TEXTS["network"])
+    make("stack", "", stack_name="build-tools", template=TOOLS_TEMPLATE)
+    for name, threshold in (("web-cpu-high", "80"), ("web-cpu-busy", "0")):
+        post(
+            "/console/alarms",
+            name=name,
+            resource=resources.id_of("server", "web"),
+            metric="cpu_util",
+            comparison="gt",
+            threshold=threshold,
+            minutes="1",
+            url="https://chat.example.org/hooks/operations",
+        )
+
+
+def create_identities(resources: CloudResources) -> None:
+    """Create users, a group, a project, keys and an identity provider."""
+    make, post, request = resources.make, resources.post, resources.api_request
+    project = make("project", "project", name="research", description="Data analysis")
+    user = make("user", "user", name="maria.santos", email="maria.santos@example.org")
+    group = make("group", "group", name="developers")
+    request("PUT", f"/identity/v3/groups/{group}/users/{user}")
+    [role] = request("GET", "/identity/v3/roles?name=member")["roles"]
+    for scope in (project, resources.own):
+        for actor in (f"users/{user}", f"groups/{group}", "users/{me}"):
+            request("PUT", f"/identity/v3/projects/{scope}/{actor}/roles/{role['id']}")
+    post(
+        "/console/keys", name="nightly-backup", scope="chosen", bucket="backups", permission="read"
+    )
+    make("credential", "application_credential", name="terraform")
+    iam = resources.aws_client("iam")
+    iam.create_user(UserName="photo-uploader")
+    statement = {"Effect": "Allow", "Action": "s3:PutObject", "Resource": "arn:aws:s3:::photos/*"}
+    policy = json.dumps({"Statement": statement})
+    iam.put_user_policy(UserName="photo-uploader", PolicyName="upload", PolicyDocument=policy)
+    issuer = "https://login.example.org/realms/staff"
+    post("/console/providers", name="company", issuer=issuer, claim="sub", groups="developers")
+
+
+def create_resources(cloud: RunningCloud) -> None:
+    """Create the gallery's resources. The server `web` of `pictures` must exist."""
+    resources = CloudResources(cloud)
+    create_documents(resources)
+    create_infrastructure(resources)
+    create_identities(resources)
+    cloud.command("backup", "create")
