@@ -244,6 +244,8 @@ def raise_for_status(service: str, reply: Reply, text: str = "") -> Reply:
         raise Refused("LogIn", "Your session has ended.")
     kinds: dict[int, type[RingstackError]] = {404: NotFound}
     kind = kinds.get(reply.status, Unavailable if reply.status >= 500 else Refused)
+    if text.startswith("<html><h1>"):  # A Swift error, whose message is its only paragraph.
+        text = text.partition("<p>")[2].partition("</p>")[0]
     reason = error_message_of(reply.body) or text.strip()[:500] or "no reason given"
     raise with_request_id(
         kind(str(reply.status), f"{service} returned {reply.status}: {reason}"), reply.headers

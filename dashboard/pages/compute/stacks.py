@@ -29,6 +29,8 @@ RESOURCE_PAGES = {
     type_name: page
     for page, type_names in {
         "server/{}": "OS::Nova::Server AWS::EC2::Instance",
+        "key-pairs": "OS::Nova::KeyPair AWS::EC2::KeyPair",
+        "flavors": "OS::Nova::Flavor",
         "volume/{}": "OS::Cinder::Volume AWS::EC2::Volume",
         "network/{}": "OS::Neutron::Net OS::Neutron::ProviderNet AWS::EC2::VPC",
         "router/{}": "OS::Neutron::Router",
