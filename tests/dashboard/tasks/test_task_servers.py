@@ -149,6 +149,9 @@ def test_launch_and_change_a_server(
 
     def settled_server() -> dict[str, Any]:
         resources.settle("server")
+        # The page reloads itself during an operation, which would interrupt the test's reload.
+        page.locator("html:not(:has(meta[name=again])) #main").wait_for()
+        page.wait_for_load_state()
         page.reload()
         [server] = list_servers(resources)
         return server
