@@ -6,7 +6,7 @@ import asyncio
 import json
 import re
 from collections import Counter
-from typing import Any
+from typing import Any, cast
 from urllib.request import Request as Asked
 from urllib.request import urlopen
 
@@ -129,6 +129,7 @@ def test_volume_list_does_not_repeat_all_servers() -> None:
     rows[7]["attachments"] = [{"server_id": "server-7"}]
     variables = {"rows": rows, "names": {}, "more": "", "snapshots": [], "is_changing": False}
     session = Session("", "", "a", "", "p")
+    request = Request("GET", "/console/volumes", "", {})
     servers = {f"server-{number}": f"name-{number}." for number in range(1000)}
     text = TEMPLATES.get_template("volumes.html").render(
         session=session,
@@ -136,7 +137,7 @@ def test_volume_list_does_not_repeat_all_servers() -> None:
         message="",
         servers=servers,
         types=[],
-        page_request={"query": {}, "field": lambda _: ""},
+        page_request=PageRequest(cast("ConsoleContext", None), request, {}),
         **variables,
     )
     assert re.findall(r"name-\d+", text) == ["name-7"]
