@@ -49,7 +49,7 @@ ORIGIN = re.compile(r"(https?://)(.*?)(:\d+)?")
 CSP_HOST = re.compile(r"[A-Za-z0-9.-]+")  # Host names that the CSP grammar can express.
 
 
-class _TicketRequest(msgspec.Struct, forbid_unknown_fields=True):
+class _TicketRequest(msgspec.Struct):
     """The optional body of a request for a login link. The key becomes a cookie value."""
 
     renewal_key: Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9._-]{0,1000}\Z")] = ""

@@ -33,6 +33,8 @@ EPOCH = build(DRAFT, None).epoch
 SECRETS = Secrets(b"k", b"t", "a", "s", "u", "k", "account")
 OPERATOR_WRITTEN_CLASSES = {"Config", "Provider", "_Providers"}  # And all in core/settings/.
 NODE_LOCAL_CLASSES = {"Served"}
+# An unknown field of these classes could be a restriction, so an older node must deny access.
+FAIL_CLOSED_CLASSES = {"ScopedKey"}
 
 
 def with_extra_fields(document: Any) -> Any:
@@ -142,6 +144,6 @@ def test_only_operator_written_files_are_parsed_strictly() -> None:
     strict = re.compile(r"^class (\w+)\([^)]*forbid_unknown_fields=True", re.MULTILINE)
     others = [module for module in modules() if not module.path.startswith("core/settings/")]
     strict_classes = {name for module in others for name in strict.findall(module.text)}
-    assert strict_classes <= OPERATOR_WRITTEN_CLASSES | NODE_LOCAL_CLASSES
+    assert strict_classes <= OPERATOR_WRITTEN_CLASSES | NODE_LOCAL_CLASSES | FAIL_CLOSED_CLASSES
     with pytest.raises(msgspec.ValidationError, match="regoin"):
         msgspec.json.decode(b'{"regoin": "x"}', type=Config)
