@@ -352,8 +352,9 @@ class Planter:
         browser = requests.Session()
         browser.get(link)
         browser.post(f"{self.site}/console/enter", {"ticket": ticket}, headers=origin)
-        [cookie] = browser.cookies.values()
-        self.secrets.add("console cookie", cookie)
+        assert len(browser.cookies) == 2  # The token and the renewal key.
+        for name, cookie in browser.cookies.items():
+            self.secrets.add(f"console cookie {name}", cookie)
 
     def malformed_http(self) -> None:
         for name in ("OS_AUTH_URL", "AWS_ENDPOINT_URL"):
