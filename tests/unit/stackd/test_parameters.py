@@ -66,7 +66,7 @@ def test_values_violating_constraints_are_rejected(constraint: dict[str, Any], g
 
 
 @pytest.mark.parametrize(
-    ("kind", "constraint", "given"),
+    ("kind", "constraint", "value"),
     [
         ("number", {}, "x7"),
         ("boolean", {}, "x7"),
@@ -77,11 +77,11 @@ def test_values_violating_constraints_are_rejected(constraint: dict[str, Any], g
         ("number", {"modulo": {"step": 2, "offset": 0}}, 7),
     ],
 )
-def test_error_quotes_a_value_unless_it_is_hidden(kind: str, constraint: Any, given: Any) -> None:
+def test_error_quotes_a_value_unless_it_is_hidden(kind: str, constraint: Any, value: Any) -> None:
     for is_hidden in (False, True):
         schema = {"type": kind, "hidden": is_hidden, "constraints": [constraint]}
         with pytest.raises(TemplateFault) as caught:
-            convert_value(schema, given, "p")
+            convert_value(schema, value, "p")
         assert ("7" in caught.value.message) != is_hidden
 
 
