@@ -13,6 +13,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from core.errors import Bug, Refused
+from core.node_ports import OBJECTD_OFFSET_MAX
 from ring.device import Device
 from ring.local import objectd_name
 
@@ -38,7 +39,7 @@ def next_address(listen: str, existing: Sequence[Device], objectd_count: int | N
             address = f"unix:{rest}/objectd-{number}.sock"
         else:
             host, _, port = rest.rpartition(":")
-            if int(port) + 1 + number > PORT_MAX:
+            if number >= OBJECTD_OFFSET_MAX or int(port) + 1 + number > PORT_MAX:
                 raise Refused("NoPort", f"no port above {port} is available for another device")
             address = f"{kind}:{host}:{int(port) + 1 + number}"
         if objectd_name(address) not in names:

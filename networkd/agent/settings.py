@@ -12,11 +12,11 @@ from pathlib import Path
 import msgspec
 
 from core.installation import Config, Installation
+from core.node_ports import OFFSET_MAX
 from core.settings.network import NetworkSettings
 from networkd.plan.host_config import CONNTRACK_MAX, HostConfig
 
 VOLUMES_PORT = "block/port"  # Written by blockd, which starts before this agent.
-NODE_PORTS = 128  # Ports above that of noded, one for each objectd.
 PORT_MAX = 65_535
 RESOLVERS = (Path("/etc/resolv.conf"), Path("/run/systemd/resolve/resolv.conf"))
 NAME_SERVER = re.compile(r"^nameserver\s+(\d+\.\d+\.\d+\.\d+)\s*$", re.MULTILINE)
@@ -62,13 +62,13 @@ def tunnel_address(settings: NetworkSettings, config: Config) -> str:
 def internal_port_ranges(installation: Installation, config: Config) -> tuple[tuple[int, int], ...]:
     """Return the (first, last) ranges of TCP ports that node daemons use among themselves.
 
-    They cover noded's port, the next `NODE_PORTS` ports (see `ring.new_devices`) and the block
+    They cover noded's port, the ports above it (see `core.node_ports`) and the block
     daemon's NBD port. The API and object store ports are always public and are excluded.
     """
     internal_ports: set[int] = set()
     if config.cluster_listen is not None:
         first = int(config.cluster_listen.rpartition(":")[2])
-        internal_ports |= set(range(first, min(first + NODE_PORTS, PORT_MAX) + 1))
+        internal_ports |= set(range(first, min(first + OFFSET_MAX, PORT_MAX) + 1))
     with contextlib.suppress(FileNotFoundError):
         internal_ports.add(int((installation.data / VOLUMES_PORT).read_text()))
     internal_ports -= {config.api_port, config.object_port}
