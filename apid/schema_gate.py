@@ -49,8 +49,7 @@ async def apply_migrations(
         async with database.alter() as connection:
             for migration in migrations:
                 report(f"migrating {migration}")
-                schema = migration.service.load().schema
-                assert schema is not None
+                schema = migration.service.load_schema()
                 await connection.run_sync(migrate_in_transaction, schema)
     except (sa.exc.DBAPIError, RingstackError) as error:
         # The text of a DBAPIError includes the statement's parameters, which can be secret.

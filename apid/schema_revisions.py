@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from apid.services import SERVICES, ServiceEntry
+from apid.services import SCHEMA_OWNERS, ServiceEntry
 from core.errors import Refused
 
-VERSION_TABLES = tuple(entry.version_table for entry in SERVICES if entry.version_table)
+VERSION_TABLES = tuple(entry.version_table for entry in SCHEMA_OWNERS)
 
 
 class Migration(NamedTuple):
@@ -46,7 +46,7 @@ def pending_migrations(revisions: Mapping[str, str]) -> list[Migration]:
         Refused: This release does not know one of the revisions.
     """
     migrations = []
-    for service in SERVICES:
+    for service in SCHEMA_OWNERS:
         if (current := revisions.get(service.version_table)) is None:
             continue
         known = known_revisions(service)

@@ -15,6 +15,7 @@ from core.errors import Refused
 
 if TYPE_CHECKING:
     from core.service.definition import ServiceDefinition
+    from core.sql.database import Schema
 
 
 class ServiceEntry(NamedTuple):
@@ -42,6 +43,11 @@ class ServiceEntry(NamedTuple):
             f"{self.package}.app"
         ).DEFINITION
         return definition
+
+    def load_schema(self) -> Schema:
+        """Import and return the tables and migrations of an entry that has a `version_table`."""
+        schema: Schema = importlib.import_module(f"{self.package}.migrations").SCHEMA
+        return schema
 
 
 # Services open in this order, so each one follows the services that it requires.
@@ -75,6 +81,9 @@ SERVICES = (
     ),
     ServiceEntry("operate", "apid.operate"),
 )
+# Not a service: it has no API, and only `ringstack ha enable` creates its tables.
+CLUSTER_STATE = ServiceEntry("cluster", "noded.cluster_state", version_table="cluster_version")
+SCHEMA_OWNERS = tuple(entry for entry in (*SERVICES, CLUSTER_STATE) if entry.version_table)
 OPTIONAL = tuple(entry.name for entry in SERVICES if entry.optional)
 COMPUTE = "compute"  # Not a service: `--without compute` disables the guests of one machine.
 

@@ -12,7 +12,7 @@ import sqlalchemy as sa
 from alembic import command
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from apid.services import SERVICES
+from apid.services import SCHEMA_OWNERS
 from core.errors import Refused, Unavailable, describe
 from core.sql.migration import config_of
 from noded.backup.snapshot import (
@@ -90,8 +90,8 @@ async def import_snapshot(path: Path, url: str) -> None:
 
 def _create_tables(connection: sa.Connection, snapshot: sqlite3.Connection) -> None:
     tables = table_names(snapshot)
-    for schema in (entry.load().schema for entry in SERVICES):
-        if schema is None or schema.version_table not in tables:
+    for schema in (entry.load_schema() for entry in SCHEMA_OWNERS):
+        if schema.version_table not in tables:
             continue
         (revision,) = snapshot.execute(f"SELECT * FROM {schema.version_table}").fetchone()  # noqa: S608
         if revision > schema.head:

@@ -30,12 +30,19 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class Membership(msgspec.Struct, frozen=True):
-    """The cluster's nodes in joining order, and the names of removed nodes."""
+    """The cluster's nodes in joining order, and the names of removed nodes.
+
+    Attributes:
+        keeper: The name of the primary node.
+        controllers: The nodes that hold the CA key and can become the primary node. High
+            availability is enabled if there are any (see `noded.cluster_state`).
+    """
 
     version: int
     keeper: str
     members: tuple[Member, ...]
     removed: tuple[str, ...] = ()
+    controllers: tuple[str, ...] = ()
 
     def member(self, name: str) -> Member | None:
         """Return the member with the given name, or None."""

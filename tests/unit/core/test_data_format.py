@@ -11,7 +11,7 @@ import pytest
 import xxhash
 
 from apid.schema_revisions import known_revisions
-from apid.services import SERVICES
+from apid.services import SCHEMA_OWNERS, SERVICES
 from cli.upgrade.rollback import PREVIOUS_KEYS
 from core.checksummed_json import with_sum, without_sum
 from core.data_format import DATA_FORMAT, FIRST_SHARED_FORMAT, SHARED_FORMAT_MAX
@@ -68,9 +68,10 @@ def resolve(path: str) -> object:
 
 
 def test_changed_stored_format_requires_a_new_version() -> None:
-    schemas = [entry.load().schema for entry in sorted(SERVICES, key=lambda entry: entry.package)]
+    owners = sorted(SCHEMA_OWNERS, key=lambda entry: entry.package)
+    schemas = [entry.load_schema() for entry in owners]
     # The first tables of a new service change no format, because older releases ignore them.
-    heads = [schema.head for schema in schemas if schema and schema.head != "0001"]
+    heads = [schema.head for schema in schemas if schema.head != "0001"]
     constants = [*heads, *(resolve(path) for path in VERSION_CONSTANTS)]
     # A release rejects a `config.json` with an unknown key, so a new setting changes no format.
     fields = [PREVIOUS_KEYS, *(resolve(path).__struct_encode_fields__ for path in STORED_RECORDS)]

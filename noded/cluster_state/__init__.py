@@ -1,0 +1,1 @@
+"""Cluster state in the database, for clouds with high availability."""
