@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 import requests
 
+from core.data_format import SHARED_FORMAT_MAX
+from core.format_record import is_active
 from core.installation import Installation
 from core.sql.database import Database
 from core.sql.schema_upgrade import read_revisions
@@ -100,7 +102,7 @@ def test_rolling_upgrade_under_load_is_linearizable(previous: Path, tmp_path: Pa
     assert (report["verdict"], report["faults: upgrade"]) == ("valid", 3)
 
 
-def test_rollback_to_the_previous_release_loses_nothing(previous: Path, tmp_path: Path) -> None:
+def test_single_node_keeps_its_data_and_settings(previous: Path, tmp_path: Path) -> None:
     cloud = RunningCloud(tmp_path / "data", running_from(previous))
     cloud.up(*SMALL_CLOUD)
     try:
@@ -110,27 +112,59 @@ def test_rollback_to_the_previous_release_loses_nothing(previous: Path, tmp_path
         (cloud.data / "policy" / "image-settings.json").write_text('{"members_max": 7}')
         output = restart(cloud, None)
         assert output.index("the backup is") < output.index("from format 3 to 4")
-        store.put_object(Bucket="kept", Key="after", Body=b"after", ServerSideEncryption="AES256")
-        contents.admin_client(cloud.env).call(
-            "POST", "/identity/v3/projects", {"project": {"name": "after"}}
-        )
-        run(cloud, "config", "set", "identity.password_regex", "[a-z]")
-        restart(cloud, None)
-        assert "stop the node first" in run(cloud, "upgrade", "rollback", status=1)
-        assert "has data format 4" in refusal(cloud, previous)
-
-        assert "format 3 again" in run(cloud, "upgrade", "rollback")
-        for source in (previous, None):
-            restart(cloud, source)
-            for key in ("before", "after"):
-                assert store.get_object(Bucket="kept", Key=key)["Body"].read() == key.encode()
-            contents.admin_client(cloud.env).named("/identity/v3/projects", "projects", "after")
-            if source is previous:
-                rules = json.loads((cloud.data / "policy" / "identity-settings.json").read_text())
-                assert rules["password_regex"] == "[a-z]"
+        assert f"activating shared format {SHARED_FORMAT_MAX}" in output
+        assert store.get_object(Bucket="kept", Key="before")["Body"].read() == b"before"
         assert Installation(cloud.data).config().image.members_max == 7
+        assert "has data format 4" in refusal(cloud, previous)
+        assert "cannot roll back" in run(cloud, "upgrade", "rollback", status=1)
     finally:
         cloud.end()
+
+
+def test_rollback_to_the_previous_release_loses_nothing(
+    previous: Path, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    """The primary node can go back while another node keeps the old shared format active."""
+    cloud = RunningCloud(tmp_path / "alpha", running_from(previous))
+    beta = RunningCloud(tmp_path / "beta", running_from(previous))
+    request.addfinalizer(cloud.end)
+    request.addfinalizer(beta.end)
+    # The disabled services have no tables, so their migrations do not prevent the rollback.
+    cloud.up(*SMALL_CLOUD, "--name", "alpha", "--cluster-listen", f"127.0.0.1:{free_ports()}")
+    token = json.loads(cloud.command("node", "token", "--json"))
+    run(
+        beta,
+        *("node", "join", token["address"], "--token", token["token"], "--name", "beta"),
+        *("--devices", "1", "--cluster-listen", f"127.0.0.1:{free_ports()}"),
+        *("--object-port", "0", "--api-port", "0", "--without", "compute"),
+    )
+    store = contents.s3(cloud.env)
+    store.create_bucket(Bucket="kept")
+    store.put_object(Bucket="kept", Key="before", Body=b"before")
+    (cloud.data / "policy" / "image-settings.json").write_text('{"members_max": 7}')
+    restart(cloud, None)
+    store.put_object(Bucket="kept", Key="after", Body=b"after", ServerSideEncryption="AES256")
+    contents.admin_client(cloud.env).call(
+        "POST", "/identity/v3/projects", {"project": {"name": "after"}}
+    )
+    run(cloud, "config", "set", "identity.password_regex", "[a-z]")
+    restart(cloud, None)
+    assert "stop the node first" in run(cloud, "upgrade", "rollback", status=1)
+    assert "has data format 4" in refusal(cloud, previous)
+
+    assert "format 3 again" in run(cloud, "upgrade", "rollback")
+    for source in (previous, None):
+        restart(cloud, source)
+        for key in ("before", "after"):
+            assert store.get_object(Bucket="kept", Key=key)["Body"].read() == key.encode()
+        contents.admin_client(cloud.env).named("/identity/v3/projects", "projects", "after")
+        if source is previous:
+            rules = json.loads((cloud.data / "policy" / "identity-settings.json").read_text())
+            assert rules["password_regex"] == "[a-z]"
+    assert Installation(cloud.data).config().image.members_max == 7
+
+    restart(beta, None)
+    until(lambda: is_active(Installation(beta.data), SHARED_FORMAT_MAX), "the activation")
 
 
 def test_single_node_migrates_at_once_and_cannot_go_back(following: Path, tmp_path: Path) -> None:

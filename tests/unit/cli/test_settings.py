@@ -352,8 +352,12 @@ def test_old_directory_is_converted_only_by_a_valid_start(tmp_path: Path) -> Non
         apply_options(cloud)
 
 
-def test_rollback_returns_the_settings_to_the_old_files(tmp_path: Path) -> None:
+def test_rollback_returns_the_settings_to_the_old_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A change under the previous release survives the next upgrade, and so do the new tables."""
+    # A single node would activate the new shared format, which prevents a rollback.
+    monkeypatch.setattr("cli.upgrade.first_start._is_only_node", lambda _installation: False)
     cloud = install_old_cloud(tmp_path)
     apply_options(cloud)
     run(cloud, "set", "network.tunnel_mtu", "1400", "backup.keep_days", "3")

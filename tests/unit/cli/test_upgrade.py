@@ -36,21 +36,26 @@ from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, creat
 
 OLD_REVISIONS = ("0003", "0001")
 HEADS = (imaged.migrations.HEAD, meterd.migrations.HEAD)
-MESSAGE_COUNT = 6  # The progress messages of an upgrade with two migrations.
+NEWEST_FORMATS = FormatState(installed_release(), SHARED_FORMAT_MAX, SHARED_FORMAT_MAX)
+MESSAGE_COUNT = 7  # The progress messages of an upgrade with two migrations and an activation.
 
 
 class Killed(BaseException):
     """The end of a process, which no handler delays."""
 
 
-@pytest.fixture(scope="module")
-def template(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A data directory of format 3, in which two services need a migration."""
-    installation = create_primary(tmp_path_factory.mktemp("upgrade") / "cloud")
+def convert_to_format_3(installation: Installation) -> None:
     stored = json.loads((installation.data / CONFIG).read_text())
     config = {key: stored[key] for key in PREVIOUS_KEYS} | {"data_format": 3}
     (installation.data / CONFIG).write_text(json.dumps(config))
     (installation.data / FORMATS).unlink()
+
+
+@pytest.fixture(scope="module")
+def template(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A data directory of format 3, in which two services need a migration."""
+    installation = create_primary(tmp_path_factory.mktemp("upgrade") / "cloud")
+    convert_to_format_3(installation)
 
     async def create_tables() -> None:
         database = open_database(installation.data)
@@ -70,6 +75,14 @@ def template(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def old(template: Path, tmp_path: Path) -> Installation:
     return Installation(shutil.copytree(template, tmp_path / "cloud"))
+
+
+@pytest.fixture
+def old_member(old: Installation) -> Installation:
+    """A second node of format 3, whose primary node is not upgraded."""
+    member = add_node(old, old.data.with_name("beta"), "beta", "127.0.0.1:1")
+    convert_to_format_3(member)
+    return member
 
 
 def execute(installation: Installation, statement: str) -> list[tuple[str, ...]]:
@@ -95,7 +108,7 @@ def test_first_start_backs_up_and_then_migrates(
     assert output.index(str(archive)) < output.index("migrating the image tables from revision")
     assert len(output.splitlines()) == MESSAGE_COUNT
     assert versions(old) == (DATA_FORMAT, HEADS)
-    assert read_formats(old).release == installed_release()
+    assert read_formats(old) == NEWEST_FORMATS
 
     before = file_contents(old)
     upgrade_node(old)
@@ -134,7 +147,7 @@ def test_interrupted_upgrade_is_completed_by_the_next_start(
         patch.setattr(click, "echo", interrupt)
         with pytest.raises(Killed if cause is Killed else Unavailable):
             upgrade_node(old)
-    assert versions(old) in {(3, OLD_REVISIONS), (3, HEADS)}
+    assert versions(old) in {(3, OLD_REVISIONS), (3, HEADS), (DATA_FORMAT, HEADS)}
     archives = {path: path.read_bytes() for path in old.data.glob("backup/*.age")}
     with pytest.raises(Conflict, match="interrupted"):
         roll_back(old)
@@ -171,12 +184,28 @@ def test_promise_of_a_newer_format_refuses_this_release(old: Installation) -> No
         primary.admit(old, request, NOW_US)
 
 
-def test_rollback_writes_a_config_that_the_previous_release_reads(old: Installation) -> None:
-    before = json.loads((old.data / CONFIG).read_text())
-    upgrade_node(old)
+def test_rollback_writes_a_config_that_the_previous_release_reads(old_member: Installation) -> None:
+    before = json.loads((old_member.data / CONFIG).read_text())
+    upgrade_node(old_member)
     for _ in range(2):
+        roll_back(old_member)
+        assert json.loads((old_member.data / CONFIG).read_text()) == before
+
+
+@pytest.mark.usefixtures("old_member")
+def test_migration_of_sqlite_promises_the_format_but_does_not_activate_it(
+    old: Installation,
+) -> None:
+    upgrade_node(old)
+    assert read_formats(old) == FormatState(installed_release(), 3, SHARED_FORMAT_MAX)
+    with pytest.raises(Refused, match="cannot roll back"):
         roll_back(old)
-        assert json.loads((old.data / CONFIG).read_text()) == before
+
+
+def test_new_cluster_has_the_newest_format_at_once(tmp_path: Path) -> None:
+    alpha = create_primary(tmp_path / "alpha")
+    beta = add_node(alpha, tmp_path / "beta", "beta")
+    assert read_formats(alpha) == read_formats(beta) == NEWEST_FORMATS
 
 
 def test_status_names_the_nodes_that_are_down(old: Installation) -> None:
@@ -184,7 +213,7 @@ def test_status_names_the_nodes_that_are_down(old: Installation) -> None:
     upgrade_node(old)
     output = CliRunner().invoke(main, ["upgrade", "status", "--data", str(old.data)]).output
     assert "beta   does not respond" in output
-    assert "possible, to a release with format 3" in output
+    assert f"only to a release with format {SHARED_FORMAT_MAX}" in output
     assert "Safe to stop the next node: no: no response from beta; alpha is not running" in output
 
 

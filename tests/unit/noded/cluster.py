@@ -8,7 +8,7 @@ import msgspec
 
 from cli.cloud.init_data_dir import install
 from cli.cluster.node import store_join_response
-from core.data_format import SHARED_FORMAT_MIN
+from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
 from core.installation import Config, Installation
 from core.rpc.membership import Member
 from noded import certificate_authority, join_token, primary, wire
@@ -42,6 +42,7 @@ def build_join_request(
         None,
         False,
         SHARED_FORMAT_MIN,
+        newest_format=SHARED_FORMAT_MAX,
     )
 
 

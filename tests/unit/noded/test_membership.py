@@ -85,7 +85,9 @@ def test_a_node_with_another_data_format_cannot_join(alpha: Installation, tmp_pa
         Installation(tmp_path / "beta"), "beta", primary.create_token(alpha, NOW_US)
     )
     with pytest.raises(Refused, match="the joining node supports only 1"):
-        primary.admit(alpha, msgspec.structs.replace(request, data_format=1), NOW_US)
+        primary.admit(
+            alpha, msgspec.structs.replace(request, data_format=1, newest_format=0), NOW_US
+        )
     assert len(primary.membership_of(alpha).members) == 1
 
 
