@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import dataclasses
 from pathlib import Path
 
 from authd import purge, revocations
 from authd.api.discovery import Discovery
-from authd.bootstrap import BootstrapPlan, bootstrap, register_services, update_endpoint_address
+from authd.bootstrap import (
+    BootstrapPlan,
+    bootstrap,
+    mark_default_endpoints,
+    register_services,
+    update_endpoint_address,
+)
+from authd.catalog.default_endpoints import OBJECT_PATH
 from authd.federation.oidc import OpenIdConnect
 from authd.identity.password import Hasher
 from authd.identity_api import IdentityAPI
@@ -86,7 +94,7 @@ def bootstrap_plan(context: ServiceContext) -> BootstrapPlan:
     """Return a new cloud's initial identity data: credentials, region and catalog."""
     secrets = context.secrets
     project_name, _, admin_name = secrets.user.partition(":")
-    swift_url = f"{object_url(context.config)}/v1/AUTH_$(project_id)s"
+    swift_url = object_url(context.config) + OBJECT_PATH
     return BootstrapPlan(
         admin_name=admin_name,
         admin_password=secrets.key,
@@ -113,12 +121,16 @@ async def open_service(context: ServiceContext) -> Service:
         settings=context.config.identity_settings,
         federation_file=installation.data / "federation.yaml",
     )
+    if not context.database.sqlite:
+        service = dataclasses.replace(service, node_config=context.config)
     plan = bootstrap_plan(context)
     await bootstrap(service, plan)
     await register_services(service, plan)
     # Several nodes may serve one catalog, each at a different address.
     if is_single_node(installation, context.config):
         await update_endpoint_address(service, plan, context.config.former)
+    if service.node_config is not None:
+        await mark_default_endpoints(service, plan, service.node_config)
     context.provide(IdentityAPI, IdentityAPI(service))
     return service
 

@@ -15,11 +15,13 @@ from urllib.parse import urlsplit
 import sqlalchemy as sa
 
 from authd.assignment import grants, roles
+from authd.catalog.default_endpoints import DEFAULT_URL, is_unmarked_default
 from authd.credential import credentials
 from authd.identity import users
 from authd.resource import domains, projects
 from authd.service import Service
 from authd.tables import catalog, project
+from core.installation import Config
 from core.service.context import CatalogEntry
 from core.sql import rows
 from core.sql.database import Connection
@@ -141,6 +143,24 @@ async def update_endpoint_address(
         async with identity_service.database.write() as db:
             for endpoint_id, url in new_urls.items():
                 await rows.update(db, endpoint, endpoint_id, {"url": url})
+
+
+async def mark_default_endpoints(service: Service, plan: BootstrapPlan, config: Config) -> None:
+    """Mark the endpoints at this node's own addresses, so that every node renders them at its own.
+
+    See `authd.catalog.default_endpoints`.
+    """
+    planned = {entry.type: entry.url for entry in plan.catalog}
+    public_urls = (config.public_url, config.public_object_url)
+    async with service.database.write() as db:
+        urls = {
+            row["id"]: planned.get(row["type"]) for row in await rows.filter_by(db, catalog.service)
+        }
+        for row in await rows.filter_by(db, catalog.endpoint, region_id=plan.region):
+            url = urls[row["service_id"]]
+            if url is not None and is_unmarked_default(row, url, config.former, public_urls):
+                extra = {**row["extra"], DEFAULT_URL: row["url"]}
+                await rows.update(db, catalog.endpoint, row["id"], {"extra": extra})
 
 
 def is_at_former_address(current: str, planned: str, former: Collection[str]) -> bool:

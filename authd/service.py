@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from authd.catalog.default_endpoints import Origins, origins_for
 from authd.federation.oidc import OpenIdConnect
 from authd.identity.password import Hasher
 from authd.login.known_addresses import KnownAddresses
 from authd.vault import Vault
+from core.api.call import ApiRequest
 from core.auth.keyring import Keyring
 from core.auth.revocation import RevocationList
+from core.installation import Config
 from core.service.base import BaseService
 from core.settings.identity import IdentitySettings
 
@@ -19,7 +22,11 @@ TREE_DEPTH_MAX = 5
 
 @dataclass(frozen=True)
 class Service(BaseService):
-    """The components of one identity service instance."""
+    """The components of one identity service instance.
+
+    Attributes:
+        node_config: This node's settings if other nodes may serve the same catalog, or else None.
+    """
 
     keyring: Keyring
     hasher: Hasher
@@ -28,6 +35,13 @@ class Service(BaseService):
     known_addresses: KnownAddresses
     oidc: OpenIdConnect
     settings: IdentitySettings = field(default_factory=IdentitySettings)
+    node_config: Config | None = None
+
+    def origins(self, call: ApiRequest) -> Origins | None:
+        """Return the default endpoints' addresses for a request, or None if they are fixed."""
+        if self.node_config is None:
+            return None
+        return origins_for(self.node_config, call.base.rpartition("/")[0])
 
     def new_id(self) -> str:
         """Return a random ID in the form of a UUID without dashes."""

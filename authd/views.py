@@ -7,16 +7,20 @@ also expire after `TTL_US`. A token's validity is still checked on every request
 
 from __future__ import annotations
 
+from authd.catalog.default_endpoints import Origins
 from authd.service import Service
 
 CACHED_MAX = 1000
 TTL_US = 2_000_000
 
-Key = tuple[str, bool]
+Key = tuple[str, bool, Origins | None]
 
 
 class TokenBodyCache:
-    """Cached token bodies, keyed by the token and whether they include the catalog."""
+    """Cached token bodies, keyed by the token, whether they include the catalog, and its addresses.
+
+    The addresses are part of the key, so that a client's Host header cannot affect other clients.
+    """
 
     def __init__(self, service: Service) -> None:
         self._service = service

@@ -213,13 +213,14 @@ class Auth(Resource):
         call.allow(token={"user_id": subject.user_id})
         token = call.request.header("x-subject-token") or ""
         with_catalog = not call.query.flag("nocatalog")
-        body = self._body_cache.get((token, with_catalog))
+        origins = self._service.origins(call)
+        body = self._body_cache.get((token, with_catalog, origins))
         if body is None:
             generation = self._body_cache.generation
             async with self._database.read() as db:
-                rendered = await tokens.render(db, subject, with_catalog=with_catalog)
+                rendered = await tokens.render(db, subject, origins, with_catalog=with_catalog)
             body = msgspec.json.encode(rendered)
-            self._body_cache.store((token, with_catalog), body, generation)
+            self._body_cache.store((token, with_catalog, origins), body, generation)
         return ApiResponse(body, headers=(("X-Subject-Token", token),))
 
     async def revoke(self, call: ApiRequest) -> None:
@@ -242,7 +243,9 @@ class Auth(Resource):
     async def catalog(self, call: ApiRequest) -> JsonObject:
         """Return the service catalog for the caller's token."""
         async with self._database.read() as db:
-            entries = await catalog_render.catalog_for(db, call.identity)
+            entries = await catalog_render.catalog_for(
+                db, call.identity, self._service.origins(call)
+            )
         return {"catalog": entries, "links": {"self": call.url("v3", "auth", "catalog")}}
 
     async def system(self, call: ApiRequest) -> JsonObject:
@@ -261,7 +264,8 @@ async def issue_token_response(
     """Issue a token and return the response that carries it, with a renewal key if requested."""
     async with service.database.read() as db:
         identity = await tokens.identity_for(service, db, auth_result, scope)
-        body = await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
+        with_catalog = not call.query.flag("nocatalog")
+        body = await tokens.render(db, identity, service.origins(call), with_catalog=with_catalog)
     headers = [("X-Subject-Token", tokens.encrypt_token(service, identity))]
     key = auth_result.renewal_key
     if key is None and call.query.flag("renewable"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TypedDict
 
 from authd.api import endpoints as endpoint_api
@@ -159,7 +160,8 @@ class EndpointGroups(Resource):
             endpoint_rows = await endpoint_filters.get_group_endpoints(
                 db, await self._get(db, call)
             )
-        return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
+        view = partial(endpoint_api.render, self._service)
+        return collection(call, "endpoints", endpoint_rows, view)
 
     async def _association_key(self, db: Connection, call: ApiRequest) -> ProjectEndpointGroupRow:
         """Return the endpoint group ID and project ID in the path, or raise a 404 Fault."""
@@ -221,7 +223,8 @@ class ProjectEndpoints(Resource):
         async with self._database.read() as db:
             project = await projects.get(db, call.variables["project_id"])
             endpoint_rows = await endpoint_filters.get_project_endpoints(db, project["id"])
-        return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
+        view = partial(endpoint_api.render, self._service)
+        return collection(call, "endpoints", endpoint_rows, view)
 
     async def _association_key(self, db: Connection, call: ApiRequest) -> ProjectEndpointRow:
         call.allow()

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TypedDict
 
 from authd.api.attributes import IdText, Interface, extra_attributes
 from authd.api.resource import Resource, crud_routes
 from authd.catalog import endpoints, regions
+from authd.catalog.default_endpoints import DEFAULT_URL, url_for
+from authd.service import Service
 from authd.tables.catalog import EndpointRow, RegionRow
 from core.api.call import ApiRequest
 from core.api.fields import NOT_EMPTY, ShortText, Url
@@ -17,7 +20,9 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 
-RESERVED = frozenset({"service_id", "interface", "url", "region", "region_id", "enabled"})
+RESERVED = frozenset(
+    {"service_id", "interface", "url", "region", "region_id", "enabled", DEFAULT_URL}
+)
 
 
 class _Optional(TypedDict, total=False):
@@ -44,14 +49,14 @@ CREATE_BODY = wrapped("endpoint", _NewEndpoint)
 UPDATE_BODY = wrapped("endpoint", _EndpointChanges, NOT_EMPTY)
 
 
-def render(call: ApiRequest, row: EndpointRow) -> JsonObject:
+def render(service: Service, call: ApiRequest, row: EndpointRow) -> JsonObject:
     """Render an endpoint for a response. `region` is the legacy name of `region_id`."""
     return {
-        **row["extra"],
+        **extra_attributes(row["extra"], RESERVED),
         "id": row["id"],
         "service_id": row["service_id"],
         "interface": row["interface"],
-        "url": row["url"],
+        "url": url_for(row, service.origins(call)),
         "region": row["region_id"],
         "region_id": row["region_id"],
         "enabled": row["enabled"],
@@ -71,7 +76,8 @@ class Endpoints(Resource):
         statement = select_by_query(
             endpoints.TABLE, call.query, "interface", "service_id", "region_id"
         )
-        return await stored_collection(self._database, call, "endpoints", statement, render, "url")
+        view = partial(render, self._service)
+        return await stored_collection(self._database, call, "endpoints", statement, view, "url")
 
     async def create(self, call: ApiRequest) -> JsonObject:
         """Create an endpoint."""
@@ -84,14 +90,14 @@ class Endpoints(Resource):
             "interface": attributes["interface"],
             "url": attributes["url"],
             "enabled": attributes.get("enabled", True),
-            "extra": extra_attributes(attributes, RESERVED),
+            "extra": extra_attributes(attributes, RESERVED) | {DEFAULT_URL: None},
         }
         endpoints.check_url(row["url"])
         async with self._database.write() as db:
             await self._apply_legacy_region(db, attributes, row)
             await endpoints.check_references(db, row)
             await rows.insert(db, endpoints.TABLE, row)
-        return {"endpoint": render(call, row)}
+        return {"endpoint": render(self._service, call, row)}
 
     async def _apply_legacy_region(
         self, db: Connection, attributes: _Optional, row: EndpointRow
@@ -110,7 +116,7 @@ class Endpoints(Resource):
         call.allow()
         async with self._database.read() as db:
             row = await endpoints.get(db, call.variables["endpoint_id"])
-        return {"endpoint": render(call, row)}
+        return {"endpoint": render(self._service, call, row)}
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Update an endpoint."""
@@ -129,10 +135,12 @@ class Endpoints(Resource):
                 "enabled": attributes.get("enabled", row["enabled"]),
                 "extra": row["extra"] | extra_attributes(attributes, RESERVED),
             }
+            if "url" in attributes:
+                updated["extra"][DEFAULT_URL] = None
             await self._apply_legacy_region(db, attributes, updated)
             await endpoints.check_references(db, updated)
             await rows.update(db, endpoints.TABLE, row["id"], updated)
-        return {"endpoint": render(call, updated)}
+        return {"endpoint": render(self._service, call, updated)}
 
     async def delete(self, call: ApiRequest) -> None:
         """Delete an endpoint."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, TypedDict
 
 from authd.api import endpoints as endpoint_api
@@ -176,7 +177,8 @@ class EndpointPolicies(Resource):
         async with self._database.read() as db:
             row = await policies.get(db, call.variables["policy_id"])
             endpoint_rows = await policies.get_endpoints(db, row["id"])
-        return collection(call, "endpoints", endpoint_rows, endpoint_api.render)
+        view = partial(endpoint_api.render, self._service)
+        return collection(call, "endpoints", endpoint_rows, view)
 
     async def policy(self, call: ApiRequest) -> JsonObject:
         """Show the effective policy of an endpoint."""

@@ -127,8 +127,9 @@ class Signatures(Resource):
     async def _render(self, call: ApiRequest, identity: Identity | None) -> JsonObject:
         if identity is None:
             raise unauthorized()
+        origins, with_catalog = self._service.origins(call), not call.query.flag("nocatalog")
         async with self._database.read() as db:
-            return await tokens.render(db, identity, with_catalog=not call.query.flag("nocatalog"))
+            return await tokens.render(db, identity, origins, with_catalog=with_catalog)
 
 
 def parse_signed_request(fields: _Ec2Signature) -> SignedRequest:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 
 from authd.catalog import endpoint_filters
+from authd.catalog.default_endpoints import Origins, url_for
 from authd.tables import catalog
 from core.auth.identity import Identity
 from core.json_types import JsonObject
@@ -14,17 +15,20 @@ from core.sql.database import Connection
 VARIABLE = re.compile(r"[$%]\(([a-z_]+)\)s")
 
 
-async def catalog_for(db: Connection, identity: Identity) -> list[JsonObject]:
+async def catalog_for(
+    db: Connection, identity: Identity, origins: Origins | None
+) -> list[JsonObject]:
     """Return the enabled services and endpoints that the identity's project sees.
 
-    Endpoints that need a project ID are omitted if the identity has no project.
+    Endpoints that need a project ID are omitted if the identity has no project. Default endpoints
+    are placed at `origins`, if given.
     """
     values = {"user_id": identity.user_id}
     if identity.project_id:
         values |= {"project_id": identity.project_id, "tenant_id": identity.project_id}
     endpoints: dict[str, list[JsonObject]] = {}
     for row in await endpoint_filters.get_visible_endpoints(db, identity.project_id):
-        url = expand_url(row["url"], values)
+        url = expand_url(url_for(row, origins), values)
         if row["enabled"] and url is not None:
             endpoints.setdefault(row["service_id"], []).append(
                 {

@@ -8,6 +8,7 @@ import sqlalchemy as sa
 
 from authd.assignment import grants, roles
 from authd.catalog import render as catalog_render
+from authd.catalog.default_endpoints import Origins
 from authd.credential import application_credentials
 from authd.identity import users
 from authd.login import mfa_rules
@@ -244,8 +245,10 @@ def encrypt_token(service: Service, identity: Identity) -> str:
     return encrypt_identity(key, service.env.random_bytes(NONCE_BYTES), identity)
 
 
-async def render(db: Connection, identity: Identity, *, with_catalog: bool) -> JsonObject:
-    """Return a token's response body, `{"token": …}`."""
+async def render(
+    db: Connection, identity: Identity, origins: Origins | None, *, with_catalog: bool
+) -> JsonObject:
+    """Return a token's response body, `{"token": …}`, with the default endpoints at `origins`."""
     user = await users.get(db, identity.user_id)
     names = await _domain_names(
         db, user["domain_id"], identity.project_domain_id, identity.domain_id
@@ -283,7 +286,7 @@ async def render(db: Connection, identity: Identity, *, with_catalog: bool) -> J
         token["system"] = {"all": True}
     token["roles"] = await _render_roles(db, identity.roles)
     if with_catalog:
-        token["catalog"] = await catalog_render.catalog_for(db, identity)
+        token["catalog"] = await catalog_render.catalog_for(db, identity, origins)
         providers = await _service_providers(db)
         if providers:
             token["service_providers"] = providers

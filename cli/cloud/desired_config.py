@@ -226,7 +226,8 @@ def check_changes(
     def changed(*keys: str) -> list[str]:
         return [change.key for change in changes if change.key in keys]
 
-    if (keys := changed(*ADDRESS_SETTINGS)) and applied.cluster_listen and not applied.identity:
+    serves_other_nodes = applied.cluster_listen and not (applied.identity or applied.database)
+    if (keys := changed(*ADDRESS_SETTINGS)) and serves_other_nodes:
         from noded.primary import membership_of
 
         if len(membership_of(installation).members) > 1:
