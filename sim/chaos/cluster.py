@@ -74,6 +74,7 @@ class LiveCluster:
         self.root = root
         self.zones = zones
         self.device_count = devices
+        self.database = ""  # SQLAlchemy URL for `start`. Empty selects SQLite.
         self.network = Network()
         self.nodes: list[LiveNode] = []
         self.initial_node_count = nodes
@@ -141,6 +142,7 @@ class LiveCluster:
             zone=first.zone,
             cluster_listen=first.cluster_listen,
             objectd_count=1,
+            database=self.database,
             without=(COMPUTE,),
         )
         # The node's first start would normally create the keyring.

@@ -89,14 +89,13 @@ class Network:
 
     def pids(self, number: int) -> list[int]:
         """Return the IDs of all processes on a node."""
-        return _pids(self._nodes[number])
+        return pids_in(self._nodes[number])
 
     def enter_hub(self) -> None:
         """Move this thread, and threads that it starts, into the clients' namespace."""
         fd = os.open(NAMESPACES / self.hub, os.O_RDONLY)
         try:
-            if ctypes.CDLL(None, use_errno=True).setns(fd, CLONE_NEWNET):
-                raise OSError(ctypes.get_errno(), "setns")
+            set_namespace(fd)
         finally:
             os.close(fd)
 
@@ -165,8 +164,14 @@ class Network:
     def stop(self) -> None:
         """Kill the processes in every namespace and remove the namespaces."""
         for name in [*self._nodes, self.hub]:
-            _remove(name)
+            remove_namespace(name)
         self._nodes.clear()
+
+
+def set_namespace(fd: int) -> None:
+    """Move this thread into the network namespace of an open file. Raises OSError on failure."""
+    if ctypes.CDLL(None, use_errno=True).setns(fd, CLONE_NEWNET):
+        raise OSError(ctypes.get_errno(), "setns")
 
 
 def remove_leftovers() -> None:
@@ -176,7 +181,7 @@ def remove_leftovers() -> None:
     for path in NAMESPACES.glob(f"{PREFIX}-*-*"):
         creator_pid = path.name.split("-")[1]
         if creator_pid.isdigit() and not Path(f"/proc/{creator_pid}").exists():
-            _remove(path.name)
+            remove_namespace(path.name)
 
 
 def ip(arguments: str) -> str:
@@ -189,16 +194,18 @@ def ip(arguments: str) -> str:
     return process.stdout
 
 
-def _pids(name: str) -> list[int]:
+def pids_in(name: str) -> list[int]:
+    """Return the IDs of the processes in a namespace, or none if it does not exist."""
     try:
         return [int(pid) for pid in ip(f"netns pids {name}").split()]
     except Refused:
         return []
 
 
-def _remove(name: str) -> None:
+def remove_namespace(name: str) -> None:
+    """Kill the other processes in a namespace, and delete the namespace."""
     deadline = time.monotonic() + KILL_TIMEOUT_S
-    while (pids := [pid for pid in _pids(name) if pid != os.getpid()]) and (
+    while (pids := [pid for pid in pids_in(name) if pid != os.getpid()]) and (
         time.monotonic() < deadline
     ):
         for pid in pids:

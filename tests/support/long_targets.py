@@ -145,6 +145,10 @@ TARGETS = {
         "The console with real guests, and markup injection",
         "dashboard/test_guests.py dashboard/test_markup_injection.py",
     ),
+    "ha-checks": Target(
+        "High availability: a lost primary node, a cold start, shared policies",
+        "ha/test_lab.py",
+    ),
     "backup": Target("Backup and restore of real clouds", "operations/test_backup.py"),
     "upgrade": Target("Upgrades and rollbacks of real clouds", "operations/test_upgrade.py"),
     "monitoring": Target(
