@@ -29,6 +29,7 @@ from computed.tables import flavor as flavor_tables
 from computed.tables import host as host_tables
 from computed.tables.flavor import FlavorRow, KeypairRow
 from computed.tables.host import ServerGroupRow
+from computed.tables.job import JobParameters
 from computed.tables.server import DiskRow, NicRow, ServerRow
 from computed.tables.server_json import EmbeddedImage, SchedulerHints
 from core.api.context import RequestContext
@@ -340,14 +341,11 @@ async def _insert_server(
         # it.
         await delete_device_rows(db, row["id"])
     else:
+        params = JobParameters(action_id=action_id)
+        if resolved.host:
+            params["host"] = resolved.host
         await servers.add_job(
-            db,
-            service,
-            context,
-            "server.build",
-            row["id"],
-            deadline_s=BUILD_DEADLINE_S,
-            action_id=action_id,
+            db, service, context, "server.build", row["id"], deadline_s=BUILD_DEADLINE_S, **params
         )
     await servers.update(db, service, row["id"], **changes)
     return {**row, **changes}

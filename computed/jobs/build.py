@@ -1,20 +1,22 @@
 """Jobs that build and delete servers.
 
-A build prepares disks and ports, then starts the guest. A failed build records a fault and releases
-its resources.
+A build prepares disks and ports, then starts the guest. If the host fails meanwhile, the build
+continues on another host. A failed build records a fault and releases its resources.
 """
 
 from __future__ import annotations
 
 from computed import states
 from computed.contract import RUNNING, STOPPED
-from computed.db import claims, servers
+from computed.db import claims, hosts, servers
 from computed.jobs import devices
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action, is_on
+from computed.scheduler import select_host
 from computed.service import Service
 from computed.tables import host as tables
 from computed.tables.job import JobRow
 from computed.tables.server import ServerRow
+from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
@@ -23,22 +25,15 @@ from core.sql.table import Partial
 async def build(service: Service, job_row: JobRow) -> Finish:
     """Build a scheduled server and wait until its guest is running."""
     job = ServerJob(service, job_row)
-    row = await job.server()
-    assert row["host"], "a server must be scheduled before it is built"
-    if not row["present"]:
-        await claim_deferred_devices(job)
-
-        async def start(db: Connection) -> None:
-            power_columns = servers.power_request_columns(
-                await servers.get(db, row["id"]), RUNNING, "start"
-            )
-            power_columns |= {"present": True, "task_state": "spawning"}
-            await servers.update(db, service, row["id"], **power_columns)
-
-        await devices.connect_disks(job, row["host"], start)
-        row = await job.server()
-    number = row["command_number"]
-    await job.wait_until(lambda server_row: is_on(server_row, number))
+    if job_row["attempts"] > 1:  # The last attempt may have failed because its host is down.
+        await reschedule_if_host_is_down(job)
+    while True:
+        try:
+            await start_on_host(job)
+            break
+        except Refused as error:
+            if error.code != "Silent" or not await reschedule_if_host_is_down(job):
+                raise
 
     async def finish(db: Connection) -> None:
         now_us = service.now_us()
@@ -53,8 +48,67 @@ async def build(service: Service, job_row: JobRow) -> Finish:
     return finish
 
 
+async def start_on_host(job: ServerJob) -> None:
+    """Connect a new server's devices to its host, and wait until its guest is running.
+
+    Raises:
+        Refused: The host has stopped reporting (code "Silent"), or a device cannot be created.
+    """
+    row = await job.server()
+    host = servers.host_of(row)
+    if not row["present"]:
+        for disk in await job.disks():  # After rescheduling, this fences the previous host.
+            if disk["connection"] and disk["connection"].get("at") != host:
+                await devices.disconnect_disk(job, disk)
+        await claim_deferred_devices(job)
+
+        async def start(db: Connection) -> None:
+            power_columns = servers.power_request_columns(
+                await servers.get(db, job.server_id), RUNNING, "start"
+            )
+            power_columns |= {"present": True, "task_state": "spawning"}
+            await servers.update(db, job.service, job.server_id, **power_columns)
+
+        await devices.connect_disks(job, host, start)
+        row = await job.server()
+    number = row["command_number"]
+    await job.wait_until(lambda server_row: is_on(server_row, number))
+
+
+async def reschedule_if_host_is_down(job: ServerJob) -> bool:
+    """Assign a new server to another host if its host is down, and return True if it moved.
+
+    The scheduler selects a failed host until the host's heartbeat expires. A server stays if its
+    request named the host, or if no other host fits.
+    """
+    if job.parameters.get("host"):
+        return False
+    service = job.service
+    async with job.transaction() as db:
+        row = await servers.get(db, job.server_id)
+        host = await hosts.get_by_name(db, servers.host_of(row))
+        if host is not None and hosts.is_alive(service, host):
+            return False
+        request_spec = await select_host.build_request_spec(db, row)
+        # This replaces the claim on the old host only if there is a new host.
+        target = (await select_host.select_and_claim(db, service, row, request_spec)).host
+        if target is None:
+            return False
+        columns: Partial[ServerRow] = {
+            "host": target.name,
+            "availability_zone": target.zone,
+            "present": False,
+            "commands": [],
+            "observed_power": "absent",
+            "observed": {"disks": [], "interfaces": []},
+            "observed_fault": "",
+        }
+        await servers.update(db, service, job.server_id, **columns)
+    return True
+
+
 async def claim_deferred_devices(job: ServerJob) -> None:
-    """Claim the volumes and ports of a server from a multi-create request.
+    """Claim the volumes and ports of a server from a multi-create request, or on a new host.
 
     Each server uses its own transaction, to keep transactions short.
     """

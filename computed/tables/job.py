@@ -45,7 +45,7 @@ class JobParameters(TypedDict, total=False):
     snapshot_ids: list[str]  # volumes_image
     started: bool  # volumes_image: the deferred snapshots have started.
     flavor: EmbeddedFlavor  # resize
-    host: str  # resize, revert, evacuate: the target host.
+    host: str  # resize, revert, evacuate: the target host. build: the requested host, if any.
     migration_id: str  # resize, revert, evacuate
     power_on: bool  # revert, evacuate
 

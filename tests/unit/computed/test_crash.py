@@ -172,6 +172,31 @@ def test_boot_fails_early_when_its_host_dies(small: ComputeHarness) -> None:
     assert small.volumes.all_volumes == {}
 
 
+@pytest.mark.parametrize("is_requested", [False, True])
+def test_boot_moves_off_a_dead_host_unless_the_host_was_requested(
+    small: ComputeHarness, is_requested: bool
+) -> None:
+    server_id = small.begin(who="admin", host="host1" if is_requested else None)
+    dead = small.show(server_id)["OS-EXT-SRV-ATTR:host"]
+    alive = next(host for host in small.fakes if host != dead)
+    with small.at_work():
+        small.wait_for(lambda: small.show(server_id)["OS-EXT-STS:task_state"] == "spawning")
+    small.apis[dead].down = True
+    small.env.advance(20)
+    small.report(alive)
+    small.restart_workers()
+    if is_requested:
+        with small.fast_forward(server_id):
+            small.run_until_idle()
+        assert small.status(server_id) == "ERROR"
+        return
+    small.run_until_idle()
+    check_running(small, server_id)
+    assert small.show(server_id)["OS-EXT-SRV-ATTR:host"] == alive
+    (port,) = small.admin("GET", "/ports", prefix="/network/v2.0").body["ports"]
+    assert port["binding:host_id"] == alive
+
+
 def test_hosts_are_not_considered_dead_after_a_suspend(small: ComputeHarness) -> None:
     """No reports arrive while the machine sleeps, so the boot must continue on resume."""
     with small.at_work() as call_hosts:
