@@ -31,7 +31,9 @@ from cli.api_client import VERSIONS
 from cli.cloud import compute_prerequisites
 from cli.cloud.env import variables
 from cli.guest import image as guest_image
+from core.rpc.mtls import Trust
 from core.runtime.netns import host_namespace, list_namespaces
+from noded.shared_keys import SharedKeys
 from sim.chaos.cluster import LiveCluster
 from sim.chaos.network import Network, ip, kill, pids_in, remove_namespace, set_namespace
 from sim.chaos.node import API_PORT, OBJECT_PORT, LiveNode
@@ -308,7 +310,15 @@ class HaLab(LiveCluster):
             for machine in self.nodes:
                 self.configure(machine)
             self.start_nodes(list(self.nodes))
+        until(self._nodes_agree, "the exchange of keys")
         self.read_credentials(first)
+
+    def _nodes_agree(self) -> bool:
+        """Return True if all nodes have the same keys and the same membership list."""
+        installations = [machine.installation for machine in self.nodes]
+        keys = {SharedKeys(installation).digest() for installation in installations}
+        versions = {Trust(node.identity).membership().version for node in installations}
+        return len(keys) == len(versions) == 1
 
     def configure(self, machine: Machine) -> None:
         """Write the lab's `settings` to a machine's settings file."""
