@@ -14,7 +14,7 @@ from authd.bootstrap import (
     register_services,
     update_endpoint_address,
 )
-from authd.catalog.default_endpoints import OBJECT_PATH
+from authd.default_endpoints import OBJECT_PATH
 from authd.federation.oidc import OpenIdConnect
 from authd.identity.password import Hasher
 from authd.identity_api import IdentityAPI

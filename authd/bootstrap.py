@@ -15,8 +15,8 @@ from urllib.parse import urlsplit
 import sqlalchemy as sa
 
 from authd.assignment import grants, roles
-from authd.catalog.default_endpoints import DEFAULT_URL, is_unmarked_default
 from authd.credential import credentials
+from authd.default_endpoints import DEFAULT_URL, is_unmarked_default
 from authd.identity import users
 from authd.resource import domains, projects
 from authd.service import Service
@@ -148,7 +148,7 @@ async def update_endpoint_address(
 async def mark_default_endpoints(service: Service, plan: BootstrapPlan, config: Config) -> None:
     """Mark the endpoints at this node's own addresses, so that every node renders them at its own.
 
-    See `authd.catalog.default_endpoints`.
+    See `authd.default_endpoints`.
     """
     planned = {entry.type: entry.url for entry in plan.catalog}
     public_urls = (config.public_url, config.public_object_url)

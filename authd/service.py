@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from authd.catalog.default_endpoints import Origins, origins_for
+from authd.default_endpoints import Origins, origins_for
 from authd.federation.oidc import OpenIdConnect
 from authd.identity.password import Hasher
 from authd.login.known_addresses import KnownAddresses

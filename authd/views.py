@@ -7,7 +7,7 @@ also expire after `TTL_US`. A token's validity is still checked on every request
 
 from __future__ import annotations
 
-from authd.catalog.default_endpoints import Origins
+from authd.default_endpoints import Origins
 from authd.service import Service
 
 CACHED_MAX = 1000

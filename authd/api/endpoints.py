@@ -8,7 +8,7 @@ from typing import TypedDict
 from authd.api.attributes import IdText, Interface, extra_attributes
 from authd.api.resource import Resource, crud_routes
 from authd.catalog import endpoints, regions
-from authd.catalog.default_endpoints import DEFAULT_URL, url_for
+from authd.default_endpoints import DEFAULT_URL, url_for
 from authd.service import Service
 from authd.tables.catalog import EndpointRow, RegionRow
 from core.api.call import ApiRequest

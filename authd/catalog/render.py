@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from authd.catalog import endpoint_filters
-from authd.catalog.default_endpoints import Origins, url_for
+from authd.default_endpoints import Origins, url_for
 from authd.tables import catalog
 from core.auth.identity import Identity
 from core.json_types import JsonObject

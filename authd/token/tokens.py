@@ -8,8 +8,8 @@ import sqlalchemy as sa
 
 from authd.assignment import grants, roles
 from authd.catalog import render as catalog_render
-from authd.catalog.default_endpoints import Origins
 from authd.credential import application_credentials
+from authd.default_endpoints import Origins
 from authd.identity import users
 from authd.login import mfa_rules
 from authd.login.auth_result import AuthResult

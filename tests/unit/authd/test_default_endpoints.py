@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from authd.bootstrap import mark_default_endpoints
-from authd.catalog.default_endpoints import DEFAULT_URL, origins_for
+from authd.default_endpoints import DEFAULT_URL, origins_for
 from core.installation import Config
 from tests.support.identity_harness import (
     ADMIN_PROJECT,

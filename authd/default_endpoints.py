@@ -1,4 +1,4 @@
-"""Default endpoints, whose URLs follow the node and the address that a client reached. Pure.
+"""Default endpoints, whose URLs follow the node and the address that a client reached.
 
 If nodes share a database, each serves the whole catalog, but a stored URL names only one node.
 A default endpoint therefore gets its scheme, host and port when it is rendered. The address comes
