@@ -34,6 +34,8 @@ class PostgresServer:
         self._bin = programs()
         self.directory = Path(tempfile.mkdtemp(prefix="pg-", dir="/tmp"))
         self._as_root = os.geteuid() == 0
+        # A server that is restarted in a lab's namespace would be killed with that namespace.
+        self._network = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
         if self._as_root:
             account = pwd.getpwnam("postgres")
             os.chown(self.directory, account.pw_uid, account.pw_gid)
@@ -59,7 +61,8 @@ class PostgresServer:
     def _run(self, program: str, *arguments: str) -> None:
         command = [str(self._bin / program), *arguments]
         if self._as_root:
-            command = ["runuser", "-u", "postgres", "--", *command]
+            network = f"--net=/proc/{os.getpid()}/fd/{self._network}"
+            command = ["nsenter", network, "runuser", "-u", "postgres", "--", *command]
         subprocess.run(command, check=True, capture_output=True, cwd="/")
 
     def new_database(self) -> str:
@@ -71,4 +74,5 @@ class PostgresServer:
     def stop(self) -> None:
         """Stop the server and remove its directory."""
         self._run("pg_ctl", "-D", str(self.directory / "data"), "-m", "immediate", "stop")
+        os.close(self._network)
         shutil.rmtree(self.directory, ignore_errors=True)
