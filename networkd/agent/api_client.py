@@ -12,6 +12,8 @@ from core.rpc.service_client import ServiceLink
 from networkd.contract import HostReport, HostState
 
 LONG_POLL_S = 20
+# Also the timeout of a report. A report that hung in a database outage must be repeated before the
+# host counts as dead.
 TIMEOUT_MARGIN_S = 10.0
 
 
@@ -22,8 +24,8 @@ class ApiClient:
         self._api = api
         self._path = f"/network/host/{quote(host, safe='')}"
 
-    async def _call(self, method: str, path: str, body: object = None) -> Reply:
-        reply = await self._api.call(method, path, body, timeout_s=LONG_POLL_S + TIMEOUT_MARGIN_S)
+    async def _call(self, method: str, path: str, body: object = None, wait_s: int = 0) -> Reply:
+        reply = await self._api.call(method, path, body, timeout_s=wait_s + TIMEOUT_MARGIN_S)
         if reply.status == 404:
             raise NotFound("NoHost", "this host is not registered with the Networking API")
         if reply.status >= 300:
@@ -38,7 +40,9 @@ class ApiClient:
             NotFound: The host has not sent its first report.
         """
         reply = await self._call(
-            "GET", f"{self._path}?seen={quote(known_version, safe='')}&wait_s={wait_s}"
+            "GET",
+            f"{self._path}?seen={quote(known_version, safe='')}&wait_s={wait_s}",
+            wait_s=LONG_POLL_S,
         )
         try:
             return msgspec.json.decode(reply.body, type=HostState)

@@ -37,12 +37,15 @@ def send_all(announced: Iterable[tuple[str, str]]) -> None:
 def send(link: str, address: str) -> None:
     """Announce an address as both an ARP request and a reply, ignoring errors.
 
-    The interface must be in the calling thread's namespace.
+    The interface must be in the calling thread's namespace. If the address has left that namespace,
+    nothing is sent, because the announcement would divert the traffic of its new holder.
     """
     with (
         contextlib.suppress(OSError),
+        socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe,
         socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(ETHERTYPE_ARP)) as sender,
     ):
+        probe.bind((address, 0))
         sender.bind((link, 0))
         ifreq = fcntl.ioctl(sender.fileno(), SIOCGIFHWADDR, struct.pack("16s16x", link.encode()))
         for operation in (REQUEST, REPLY):

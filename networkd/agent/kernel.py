@@ -34,7 +34,8 @@ from networkd.plan.diff import TABLE_PREFIX, ObservedNamespace
 from networkd.plan.plan import MACHINE, Namespace, Table
 from networkd.plan.step import AddLink, AddNamespace, Rules, Step, transaction
 
-REANNOUNCE_DELAYS_S = (0.5, 2.0)
+# The last announcement is for hosts that accept this host as a tunnel peer only after a delay.
+REANNOUNCE_DELAYS_S = (0.5, 2.0, 5.0)
 
 
 class LoadedTables(msgspec.Struct, frozen=True):

@@ -20,6 +20,7 @@ from core.env import Env
 from core.errors import NotFound, RingstackError
 from core.observability.metric_catalog import NETWORK_FAULTS, NETWORK_STEPS, Sample
 from networkd.agent.api_client import ApiClient
+from networkd.agent.claim_sender import ClaimSender
 from networkd.agent.host import Host
 from networkd.agent.state_file import StateFile
 from networkd.agent.watch import LinkWatcher
@@ -66,6 +67,7 @@ class Loop:
         self._samples = samples  # Exported metrics.
         self._refresh_config = refresh_config  # Returns the refreshed host configuration.
         self._changed = asyncio.Event()
+        self.claims = ClaimSender(env, api)
         self.state: HostState | None = None
         self.metadata_ports = MetadataPorts(HostState("", ""))
         self.faults: dict[str, str] = {}
@@ -167,6 +169,7 @@ class Loop:
             self.metadata_ports = MetadataPorts(state)
             self._planned_links = frozenset(host_plan.spaces[host_plan.host_space].links)
             self.faults = await self._host.reconcile(host_plan, full=full)
+            self.claims.follow(host_plan)
             await self._watch.ensure()
         except RingstackError as error:
             self.faults = {self._host_config.host_space: error.message}

@@ -74,7 +74,12 @@ async def serve(data: Path) -> None:
         env, ApiClient(api, config.node), host, host_config, state_file, samples, refresh_config
     )
     metadata.owner = loop.owner
-    coroutines = (loop.poll_forever(), loop.reconcile_forever(), loop.heartbeat_forever())
+    coroutines = (
+        loop.poll_forever(),
+        loop.reconcile_forever(),
+        loop.heartbeat_forever(),
+        loop.claims.run_forever(),
+    )
     tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
     await daemon.wait_for_stop_or_failure(stop_task, tasks)
     for task in tasks:

@@ -222,7 +222,7 @@ class Agents:
                     "RouterNotHostedByL3Agent",
                     f"The router {name} is not hosted by L3 agent {agent['id']}.",
                 )
-            candidates = await agent_scheduler.routing_hosts(db, self._service)
+            candidates = await agent_scheduler.routing_hosts(db, self._service, row["id"])
             target = next((other for other in candidates if other != row["host"]), "")
             async with changing(db, self._service, "router", name):
                 await agent_scheduler.assign_router(db, row, target)

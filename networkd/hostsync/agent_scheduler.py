@@ -142,21 +142,33 @@ async def _owner(db: Connection, network_id: str) -> str:
     return str((await db.execute(statement)).scalar_one())
 
 
-async def routing_hosts(db: Connection, service: Service) -> list[str]:
-    """Return the live, enabled hosts that can accept routers, in order of preference.
+async def routing_hosts(db: Connection, service: Service, router_id: str) -> list[str]:
+    """Return the live, enabled hosts that can accept a router, in order of preference.
 
-    1. Hosts with a bridge to a physical network.
-    2. The API's own host. Without a bridge, an external network is reachable only from the
+    1. Hosts with a bridge to the physical network of the router's gateway.
+    2. Hosts with any other bridge.
+    3. The API's own host. Without a bridge, an external network is reachable only from the
        router's machine, and users work on this machine.
-    3. All other hosts.
+    4. All other hosts.
 
     Within each class, hosts with fewer routers come first.
     """
     disabled = {
         row["host"] for row in await rows.filter_by(db, AGENTS, kind=L3_AGENT, admin_state_up=False)
     }
+    networks = network.network
+    gateway_physicals = await rows.fetch_values(
+        db,
+        sa.select(networks.c.physical)
+        .join(PORTS, PORTS.c.network_id == networks.c.id)
+        .where(PORTS.c.device_id == router_id, PORTS.c.device_owner == ports.GATEWAY),
+    )
     rank_by_host = {
-        row["host"]: 0 if row["physical"] else 1 if row["host"] == service.node else 2
+        row["host"]: (
+            not any(row["physical"].get(physical) for physical in gateway_physicals),
+            not row["physical"],
+            not row["physical"] and row["host"] != service.node,
+        )
         for row in await rows.fetch_all(db, sa.select(HOSTS))
         if is_alive(service, row) and row["host"] not in disabled
     }
@@ -185,7 +197,7 @@ async def schedule_router(db: Connection, service: Service, router_id: str) -> N
     assert row is not None
     if row["host"]:
         return
-    hosts = await routing_hosts(db, service)
+    hosts = await routing_hosts(db, service, router_id)
     if hosts:
         await assign_router(db, row, hosts[0])
 

@@ -280,7 +280,7 @@ async def _reschedule_routers(db: Connection, service: Service) -> bool:
     """Reschedule routers that lack a live host. Return True if any router moved."""
     rescheduled = False
     for row in await agent_scheduler.unhosted_routers(db, service):
-        hosts = await agent_scheduler.routing_hosts(db, service)
+        hosts = await agent_scheduler.routing_hosts(db, service, row["id"])
         if hosts:
             await agent_scheduler.assign_router(db, row, hosts[0])
             rescheduled = True

@@ -110,6 +110,14 @@ class Listener(msgspec.Struct, frozen=True):
     network: str
 
 
+class Claim(msgspec.Struct, frozen=True):
+    """A router's claim frame (`networkd.plan.router_claims`), and the interface that sends it."""
+
+    space: str
+    link: str
+    frame: bytes
+
+
 class Plan(msgspec.Struct, frozen=True):
     """The namespaces, dnsmasq processes and metadata listeners that a host must have.
 
@@ -131,3 +139,4 @@ class Plan(msgspec.Struct, frozen=True):
     resources: dict[str, Network | Router] = {}  # The networks and routers as planned, by ID.
     owners: dict[str, int] = {}  # Mark numbers, by guest port ID.
     faults: dict[str, str] = {}
+    claims: dict[str, Claim] = {}  # By router ID.

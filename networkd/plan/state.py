@@ -25,11 +25,23 @@ from networkd.plan import (
     port_security,
     router,
     router_advertisements,
+    router_claims,
     values,
 )
 from networkd.plan import nat as nat_rules
 from networkd.plan.host_config import HostConfig
-from networkd.plan.plan import MACHINE, TAP, VXLAN, Link, Listener, Namespace, Plan, Service, Table
+from networkd.plan.plan import (
+    MACHINE,
+    TAP,
+    VXLAN,
+    Claim,
+    Link,
+    Listener,
+    Namespace,
+    Plan,
+    Service,
+    Table,
+)
 
 Item = TypeVar("Item", Network, Router)
 Part = TypeVar("Part")
@@ -283,12 +295,23 @@ def plan(
         builder.add(
             builder.add_router, desired_router, previous if isinstance(previous, Router) else None
         )
+    bridged = router_claims.bridged_routers(
+        builder.translations.values(), builder.networks, host_config
+    )
+    claims = {
+        entry.router.id: Claim(
+            builder.routers[entry.router.id],
+            names.namespace_veth(entry.gateway_port_id),
+            router_claims.frame(entry, host_config),
+        )
+        for entry in bridged
+    }
     host = Namespace(
         builder.host,
         links=builder.links,
         floods=builder.floods,
         settings=network.HOST_SETTINGS | conntrack_limits.SETTINGS,
-        tables=builder.tables(),
+        tables=builder.tables() + router_claims.tables(bridged, host_config),
     )
     nat = host_firewall.masqueraded_networks(host_config, builder.machine_addresses.values())
     machine = Namespace(
@@ -313,4 +336,5 @@ def plan(
         | {planned_router.id: planned_router for planned_router in builder.translations.values()},
         builder.numbers(),
         builder.faults,
+        claims,
     )

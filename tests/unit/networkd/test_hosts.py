@@ -204,6 +204,18 @@ def test_router_is_scheduled_on_a_live_host(site: NetworkHarness) -> None:
     assert site.state("node-two").routers == ()
 
 
+def test_router_prefers_a_host_that_bridges_its_gateway_network(site: NetworkHarness) -> None:
+    """A bridge to another physical network would not make the floating IPs reachable."""
+    site.report("node1", version="", physical={"public": "br-ex"})
+    external, (_, subnet) = site.outside(), site.network()
+    router = site.router(subnet, outside=external)
+    for _ in range(4):
+        site.env.advance(8)
+        site.report("node2", version="", physical={"storage": "br-storage"})
+        site.report("node3", version="", physical={"public": "br-ex"})
+    assert [sent_router.id for sent_router in site.state("node3").routers] == [router["id"]]
+
+
 def test_report_applies_only_to_its_state_version(site: NetworkHarness) -> None:
     """A report does not activate a router interface added after its version."""
     site.host("node1")
