@@ -11,6 +11,8 @@ from core.api.route import PUBLIC, Route
 from core.api.signed_query import signed_query_authenticator
 from core.http.client import Client
 from core.installation import local_url, object_url
+from core.rpc.link import split_host
+from core.rpc.mtls import Trust
 from core.service.context import CatalogEntry, ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
 from stackd.api.configs import Configs
@@ -53,13 +55,20 @@ def routes_of(service: Service) -> list[Route]:
 async def open_service(context: ServiceContext) -> Service:
     """Create the orchestration service."""
     config = context.config
+    has_peers = config.database and config.cluster_listen is not None
     containers = Containers(
         Client(local_url(config, config.object_port)),
         context.require(IdentityAPI).issue_token,
         object_url(config),
+        partial(_hosts_of, Trust(context.installation.identity)) if has_peers else tuple,
     )
     iam = context.require(IamActions)
     return context.create(Service, POLICY, context.apps, roles_of, containers, iam, config.region)
+
+
+def _hosts_of(trust: Trust) -> set[str]:
+    members = trust.membership().members
+    return {split_host(member.address.partition(":")[2])[0].lower() for member in members}
 
 
 def _query_authenticator(context: ServiceContext, by_token: Authenticate) -> Authenticate:

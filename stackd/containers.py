@@ -5,7 +5,8 @@ It accesses the project's containers over HTTP with a project member's token.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+import re
+from collections.abc import Awaitable, Callable, Collection
 from typing import Any, Protocol, TypedDict
 from urllib.parse import quote, unquote, urlsplit
 
@@ -13,6 +14,7 @@ from core.errors import Refused, Unavailable
 from core.http.client import Reply
 
 TEMPLATE_BYTES_MAX = 1 << 20
+ORIGIN = re.compile(r"https?://(\[[^/\]]+\]|[^/:]+)(?::([0-9]+))?(?=/)")
 
 
 # Returns a token for a project ID and a user ID.
@@ -42,10 +44,39 @@ class HttpClient(Protocol):
 
 
 class Containers:
-    """Client for a stack's containers. `url` is the object store's public URL."""
+    """Client for a stack's containers.
 
-    def __init__(self, caller: HttpClient, token_of: TokenOf, url: str) -> None:
+    `url` is the object store's public URL. If other nodes serve the same stacks, `node_hosts`
+    returns the hosts of all nodes, because a template's URL may name any of them.
+    """
+
+    def __init__(
+        self,
+        caller: HttpClient,
+        token_of: TokenOf,
+        url: str,
+        node_hosts: Callable[[], Collection[str]] = tuple,
+    ) -> None:
         self._client, self._token_of, self.url = caller, token_of, url
+        self._node_hosts = node_hosts
+
+    def own_url_of(self, stack: Owner, url: str) -> str | None:
+        """Return `SELF.URL/CONTAINER/OBJECT` for an S3 or Swift URL of this cloud, or else None."""
+        match = ORIGIN.match(url)
+        if match is None:
+            return None
+        origin, host, path = match[0], match[1].strip("[]"), url[match.end() :]
+        account_path = f"/v1/{account_of(stack)}/"
+        in_account, hosts = path.startswith(account_path), self._node_hosts()
+        has_own_port = (match[2] or "") == str(urlsplit(self.url).port or "")
+        # The account's name identifies this cloud at any address.
+        if (
+            origin != self.url
+            and not (hosts and in_account)
+            and not (host in hosts and has_own_port)
+        ):
+            return None
+        return f"{self.url}/{path.removeprefix(account_path if in_account else '/')}"
 
     async def request(
         self,
@@ -93,7 +124,8 @@ class Containers:
         except ValueError:
             raise Refused("BadAddress", "TemplateURL is not a valid URL") from None
         path = unquote(parts.path).strip("/")
-        if parts.netloc != urlsplit(self.url).netloc or "/" not in path:
+        is_own = parts.netloc == urlsplit(self.url).netloc or parts.hostname in self._node_hosts()
+        if not is_own or "/" not in path:
             text = (
                 f"TemplateURL must be {self.url}/BUCKET/KEY and refer to an object in this project"
             )

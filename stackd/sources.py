@@ -40,11 +40,8 @@ async def fetch_text(service: Service, owner: Owner, url: str) -> str:
         Refused: The text could not be fetched.
         Unavailable: The object store is unavailable.
     """
-    if url.startswith(f"{service.containers.url}/"):
-        account_url = f"{service.containers.url}/v1/AUTH_{owner['project_id']}"
-        return await service.containers.fetch_template(
-            owner, url.replace(account_url, service.containers.url, 1)
-        )
+    if own_url := service.containers.own_url_of(owner, url):
+        return await service.containers.fetch_template(owner, own_url)
     content = bytearray()
     try:
         async with asyncio.timeout(TIMEOUT_S), _fetcher(service.allow).open(url) as body:

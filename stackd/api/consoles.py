@@ -7,7 +7,7 @@ are generated for each caller.
 from __future__ import annotations
 
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 
 from core.api.call import ApiRequest
 from stackd.resources.base import error_message_of
@@ -51,4 +51,6 @@ async def _url(service: Service, call: ApiRequest, row: ResourceRow, name: str) 
     status, response = await service.apps.request(call, "POST", path, body, version="compute 2.6")
     if status >= 300:
         return f"Cannot get console url: {error_message_of(response)}"
-    return str(response["remote_console"]["url"])
+    # The in-process request had no Host header, so the URL names this node's default address.
+    url = urlsplit(str(response["remote_console"]["url"]))
+    return url._replace(netloc=urlsplit(call.base).netloc).geturl()
