@@ -130,7 +130,7 @@ class Console:
         if path == "/enter":
             if method == "POST":
                 await context.read_form(login.FORM_BYTES_MAX)
-            return self._redeem_ticket(context)
+            return await self._redeem_ticket(context)
         context.set_session(await login.validate_token(context, cookies.token_of(request)))
         session = context.session
         if method == "POST" and not path.endswith("/sign"):
@@ -199,14 +199,14 @@ class Console:
             200, [("Content-Type", "application/json")], msgspec.json.encode({"url": url})
         )
 
-    def _redeem_ticket(self, context: PageRequest) -> Response:
+    async def _redeem_ticket(self, context: PageRequest) -> Response:
         """Redeem a one-time login link after the user confirms.
 
         The confirmation prevents a link from silently logging the user in to another account.
         """
         is_confirmed = context.request.method == "POST"
         ticket = context.field("ticket") or context.query.get("ticket", "")
-        session = self._console.tickets.find(ticket)
+        session = await self._console.tickets.redeem(ticket, consume=is_confirmed)
         if session is None:
             context.request.context[ACTOR] = FAILED_ACTOR
             return _login_page(
@@ -214,7 +214,6 @@ class Console:
             )
         if not is_confirmed:
             return render_anonymous(context, "redeem-ticket.html", ticket=ticket, session=session)
-        self._console.tickets.revoke(ticket)
         context.name_caller(session, LOGIN)
         return login.redirect(
             f"{PREFIX}/overview", *cookies.store_session(context.request, session)

@@ -19,10 +19,14 @@ class _Ticket(NamedTuple):
 
 
 class LoginLinks:
-    """In-memory store of login tickets. A restart invalidates them all."""
+    """In-memory store of login tickets. A restart invalidates them all.
 
-    def __init__(self, env: Env) -> None:
+    Every ticket starts with `prefix`.
+    """
+
+    def __init__(self, env: Env, prefix: str = "") -> None:
         self._env = env
+        self._prefix = prefix
         self._tickets: dict[bytes, _Ticket] = {}
 
     def create(self, session: Session) -> str:
@@ -42,7 +46,7 @@ class LoginLinks:
         ]
         for name in user_tickets[::-1][PER_USER_MAX - 1 :]:
             del valid_tickets[name]
-        ticket = base64.urlsafe_b64encode(self._env.random_bytes(24)).decode()
+        ticket = self._prefix + base64.urlsafe_b64encode(self._env.random_bytes(24)).decode()
         self._tickets = {**valid_tickets, _digest(ticket): _Ticket(session, now_us + TICKET_TTL_US)}
         return ticket
 
@@ -50,6 +54,17 @@ class LoginLinks:
         """Return a ticket's session, or None if the ticket is unknown or expired."""
         entry = self._tickets.get(_digest(ticket))
         return entry.session if entry and entry.expires_us > self._env.wall_us() else None
+
+    async def redeem(self, ticket: str, *, consume: bool) -> Session | None:
+        """Return a ticket's session like `find`, and invalidate the ticket if `consume` is set.
+
+        Raises:
+            Unavailable: The ticket is stored on another node, which does not respond.
+        """
+        session = self.find(ticket)
+        if consume:
+            self.revoke(ticket)
+        return session
 
     def revoke(self, ticket: str) -> None:
         """Invalidate a ticket."""
