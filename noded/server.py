@@ -94,6 +94,8 @@ class NodeServer:
             self._reply(connection, call, path.read_bytes)
         elif call.operation == wire.KEYS:
             self._reply(connection, call, lambda: wire.encode(self._keys.read()))
+        elif call.operation == wire.HTTPS_CERTIFICATE:
+            self._reply(connection, call, self._https_certificate)
         elif call.operation == wire.FORMATS:
             self._reply(connection, call, lambda: self._formats(connection.peer, call))
         elif call.operation in identity_wire.OPERATIONS:
@@ -216,6 +218,11 @@ class NodeServer:
             connection.reply(call, wire.OK, body=function())
         except RingstackError as error:
             reply_error(connection, call, error)
+
+    def _https_certificate(self) -> bytes:
+        path = self._installation.generated_certificate[0]
+        is_used = self._config.certificate == str(path) and path.exists()
+        return path.read_bytes() if is_used else b""
 
     def _formats(self, peer: str | None, call: Frame) -> bytes:
         version = wire.decode(call.body, int) if peer == self._trust.membership().keeper else 0

@@ -35,6 +35,7 @@ JOIN = 17
 # No certificate needed. Takes a signed list for a node whose own may be older. The signature
 # authenticates it.
 PUSH_MEMBERSHIP = 18
+HTTPS_CERTIFICATE = 40  # Returns the self-signed HTTPS certificate as PEM, or nothing without one.
 
 T = TypeVar("T")
 

@@ -8,10 +8,12 @@ from pathlib import Path
 
 import click
 
-from cli.cloud.public_address import uses_self_signed_certificate
+from cli.cloud.certificate_bundle import refresh_bundle, trusted_certificates
+from cli.cloud.public_address import is_served_directly, uses_self_signed_certificate
 from cli.credentials import credentials_of
 from cli.locate_data_dir import DATA_DIR_VARIABLE
 from cli.options import credentials_option
+from core.errors import Corrupt
 from core.installation import Installation, Secrets, identity_url, local_url, object_url
 
 
@@ -22,10 +24,10 @@ def variables(installation: Installation, secrets: Secrets) -> dict[str, str]:
     if "orchestration" in config.without:
         del values["AWS_ENDPOINT_URL_CLOUDFORMATION"]
     if uses_self_signed_certificate(installation, config):
-        if not config.public_url:
-            values["OS_CACERT"] = config.certificate
-        if not config.public_object_url:
-            values["AWS_CA_BUNDLE"] = config.certificate
+        if is_served_directly(config, config.public_url, config.api_port):
+            values["OS_CACERT"] = trusted_certificates(installation, config)
+        if is_served_directly(config, config.public_object_url, config.object_port):
+            values["AWS_CA_BUNDLE"] = trusted_certificates(installation, config)
     return values
 
 
@@ -116,6 +118,22 @@ def scope_of_project(name: str) -> str:
     return f"      project_name: {json.dumps(name)}\n      project_domain_id: default\n"
 
 
+def _collect_certificates(installation: Installation) -> None:
+    """Refresh the bundle of the nodes' certificates, and warn if it is incomplete."""
+    try:
+        missing_nodes = refresh_bundle(installation, installation.config())
+    except (OSError, Corrupt) as error:  # The files of a cloud that root runs belong to root.
+        text = f"cannot collect the certificates of the other nodes ({error}): try sudo"
+        click.echo(f"ringstack: {text}", err=True)
+        return
+    for name in missing_nodes:
+        click.echo(
+            f"ringstack: clients cannot verify node {name}, which is down or has no self-signed "
+            "certificate: start it with `--tls`, then run this command again",
+            err=True,
+        )
+
+
 @click.command()
 @credentials_option
 @click.option(
@@ -129,6 +147,13 @@ def env(data: Path, *, form: str) -> None:
     """Print credentials for the openstack, aws and swift clients."""
     installation = Installation(data)
     secrets, _, problem = credentials_of(installation)
+    config = installation.config()
+    if (
+        config.database
+        and config.cluster_listen
+        and uses_self_signed_certificate(installation, config)
+    ):
+        _collect_certificates(installation)
     values = variables(installation, secrets)
     if problem:
         click.echo(f"ringstack: {problem}", err=True)

@@ -15,7 +15,7 @@ import click
 
 from cli.settings.conversion import stored_path
 from core.errors import Refused
-from core.installation import Config, Installation, host_of, public_addresses
+from core.installation import Config, Installation, host_of, public_addresses, reachable_host
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
@@ -109,6 +109,19 @@ def uses_self_signed_certificate(installation: Installation, config: Config) -> 
     return config.certificate == str(installation.generated_certificate[0])
 
 
+def is_served_directly(config: Config, public_url: str, port: int) -> bool:
+    """Return True if clients of `public_url` see the nodes' own certificates. Pure.
+
+    That is assumed for a virtual IP, which has the nodes' scheme and `port` and needs no trusted
+    proxy. Any other public URL belongs to a reverse proxy with its own certificate.
+    """
+    if not public_url:
+        return True
+    parts = urlsplit(public_url)
+    is_same_listener = (parts.scheme, parts.port or DEFAULT_PORTS["https"]) == ("https", port)
+    return is_same_listener and bool(config.database) and not config.trusted_proxies
+
+
 def certificate_names(config: Config) -> list[str]:
     """Return the host names and addresses that clients may use for this machine.
 
@@ -120,4 +133,6 @@ def certificate_names(config: Config) -> list[str]:
         f"*.{domain}" for domain in domains if ":" not in domain and not domain[-1:].isdigit()
     ]
     local_names = [host_of(config), "localhost", socket.gethostname(), "127.0.0.1", "::1"]
+    if config.database:  # Clients may use any node, even if the public URLs name a virtual IP.
+        local_names.append(reachable_host(config))
     return list(dict.fromkeys([*public, *local_names, *buckets]))
