@@ -17,6 +17,7 @@ from apid.operate.backup_checks import check_backups
 from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, check_cloud, is_serving
 from apid.operate.processes import AGENT_SUPERVISOR, processes
 from apid.services import runs_guests
+from cli.cloud.floating_ips import floating_ip_warnings
 from cli.cloud.up import command_line_for
 from cli.options import data_option
 from core.auth.keyring import Keyring
@@ -74,6 +75,9 @@ def check_installation(installation: Installation) -> Iterator[Finding]:
     yield from asyncio.run(
         check_cloud(env, installation, rows, lambda: fetch_network_agents(env, installation))
     )
+    config = installation.config()
+    if config.database and config.cluster_listen is not None and is_serving(rows, "apid"):
+        yield from check_floating_ips(installation)
     if runs_guests(installation.config().without) and installation.separate_agents():
         yield from check_separate_agents(installation, rows)
     elif runs_guests(installation.config().without) and is_serving(rows, "apid"):
@@ -112,6 +116,16 @@ async def fetch_network_agents(env: Env, installation: Installation) -> list[dic
         api.close()
     agents: list[dict[str, Any]] = reply.json()["agents"] if reply.status == 200 else []
     return agents
+
+
+def check_floating_ips(installation: Installation) -> Iterator[Finding]:
+    """Warn about each node on which a router's floating IPs would be unreachable."""
+    try:
+        warnings = asyncio.run(floating_ip_warnings(installation))
+    except RingstackError as error:
+        warnings = [f"not checked: {error.message}"]
+    for warning in warnings:
+        yield Finding("floating IPs", True, warning, note=True)
 
 
 def check_egress(installation: Installation) -> Iterator[Finding]:
