@@ -10,6 +10,7 @@ from apid.operate.cloud_api import CloudApi
 from apid.operate.ring_api import RingApi
 from apid.operate.rules import POLICY
 from apid.operate.service import Service
+from apid.peers import Peers
 from core.api.call import ApiRequest
 from core.api.route import PUBLIC, Route
 from core.service.context import CatalogEntry, ServiceContext
@@ -45,6 +46,7 @@ async def open_service(context: ServiceContext) -> Service:
         context.policy(POLICY),
         context.apps,
         context.database,
+        context.find(Peers),
     )
 
 

@@ -22,6 +22,7 @@ from apid.operate.slow_requests import slowest
 from apid.operate.space import Point, render_usage
 from apid.operate.space_log import append_sample, history
 from apid.operate.ttl_cache import TtlCache
+from apid.peers import Peers
 from core.api.context import RequestContext
 from core.api.fault import Fault
 from core.api.in_process_client import InProcessClient
@@ -75,7 +76,7 @@ class Service:
     """Shared state and caches of the operator API.
 
     `apps` calls the other services, with the caller's or the service's permissions. `database`
-    supplies the names of resources in the activity list.
+    supplies the names of resources in the activity list, and `peers` the other nodes' events.
     """
 
     def __init__(
@@ -86,6 +87,7 @@ class Service:
         policy: Policy,
         apps: InProcessClient,
         database: Database | None = None,
+        peers: Peers | None = None,
     ) -> None:
         self.env = env
         self.installation = installation
@@ -93,6 +95,7 @@ class Service:
         self.policy = policy
         self.apps = apps
         self.database = database
+        self.peers = peers
         self.store = RingStore(installation.ring)
         self._monitor = RebalanceMonitor(self.store, cluster)
         self.ring = TtlCache(self._sample_ring, RING_TTL_S)

@@ -59,11 +59,13 @@ class Page(NamedTuple):
         events: The matching events, newest first.
         marker: The start of the next step, or None if the search is complete.
         searched_to: The time of the last event that was examined, or "" if there was none.
+        event_markers: For each event, the marker of a step that starts with that event.
     """
 
     events: list[Record]
     marker: str | None
     searched_to: str
+    event_markers: list[str]
 
 
 def search_page(directory: Path, search: Search, limit: int, marker: str = "") -> Page:
@@ -76,6 +78,7 @@ def search_page(directory: Path, search: Search, limit: int, marker: str = "") -
     """
     starts = _parse_marker(marker, len(search.logs)) if marker else [None] * len(search.logs)
     events: list[Record] = []
+    event_markers: list[str] = []
     searched_to = ""
     with contextlib.ExitStack() as stack:
         readers = [
@@ -93,14 +96,19 @@ def search_page(directory: Path, search: Search, limit: int, marker: str = "") -
                     if len(events) == limit:
                         break
                     events.append(record)
+                    event_markers.append(_format_marker(heads, len(readers)))
                 searched_to = record["time"]
             if line := next(readers[index], None):
                 heads[index] = line
             else:
                 del heads[index]
-    ends = (heads[index].end if index in heads else FINISHED for index in range(len(readers)))
-    next_marker = ".".join(f"{inode}-{offset}" for inode, offset in ends) if heads else None
-    return Page(events, next_marker, searched_to)
+    next_marker = _format_marker(heads, len(readers)) if heads else None
+    return Page(events, next_marker, searched_to, event_markers)
+
+
+def _format_marker(heads: dict[int, Line], count: int) -> str:
+    ends = (heads[index].end if index in heads else FINISHED for index in range(count))
+    return ".".join(f"{inode}-{offset}" for inode, offset in ends)
 
 
 def _parse_marker(marker: str, count: int) -> Sequence[Position | None]:

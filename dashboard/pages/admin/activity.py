@@ -26,6 +26,7 @@ async def activity(context: PageRequest) -> Response:
     session = context.session
     filters = {name: context.query.get(name, "").strip() for name in FILTERS}
     listing: dict[str, Any] = {"events": [], "next": None, "is_clustered": False}
+    listing["unreachable_nodes"] = []
     path, message = "/activity", ""
     try:
         if not session.is_admin and filters["project"]:
