@@ -39,7 +39,7 @@ IDENTITY = "device.json"  # File at the root of each device.
 IDENTITY_VERSION_TABLE = "identity_version"
 NOT_FOR_DEVICES = frozenset(  # Subdirectories of the data directory that cannot hold devices.
     {"backup", "block", "compute", "devices", "identity", "keys", "known", "logs", "policy"}
-    | {"audit", "ring", "run", "scratch", "tls"}
+    | {"audit", "ring", "run", "scratch", "shared-settings", "tls"}
 )
 
 T = TypeVar("T")
@@ -211,6 +211,7 @@ class Installation:
         self.devices = self.data / "devices"
         self.keys = self.data / "keys" / "token"
         self.policy = self.data / "policy"
+        self.shared_settings = self.data / "shared-settings"  # Only with high availability.
         self.settings_file = self.data / SETTINGS
         # Where services connect to the identity service.
         self.api_socket = f"unix:{self.run}/apid.sock"

@@ -22,6 +22,7 @@ from core.rpc.mtls import Trust
 from core.runtime import daemon
 from noded import device_cluster_record
 from noded.backup.schedule import back_up_forever
+from noded.cluster_state.settings.follower import follow_shared_settings
 from noded.conductor import RingFiles, conduct, follow_throttle
 from noded.format_agreement import agree_forever
 from noded.gossip import Gossip
@@ -112,6 +113,7 @@ async def serve(data: Path) -> None:
         tasks.append(asyncio.create_task(sources.gossip.run_forever()))
         is_primary = trust.membership().keeper == config.node
         tasks.append(asyncio.create_task(agree_forever(env, installation, is_primary=is_primary)))
+        tasks.append(asyncio.create_task(follow_shared_settings(installation, trust)))
         tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))
         tasks.append(
             asyncio.create_task(device_cluster_record.copy_membership_forever(installation, trust))

@@ -252,11 +252,13 @@ class NodeServer:
 
     def _join(self, call: Frame) -> bytes:
         from noded import primary
+        from noded.cluster_state.settings.local_copy import export_entries
 
         request = wire.decode(call.body, wire.JoinRequest)
         response = primary.admit(self._installation, request, self._env.wall_us())
         log.info("node %s has joined with %d devices", request.member.name, len(request.devices))
-        return wire.encode(response)
+        shared_items = export_entries(self._installation)
+        return wire.encode(msgspec.structs.replace(response, shared_items=shared_items))
 
 
 def _spawn(coroutine: Coroutine[None, None, None], tasks: set[asyncio.Task[None]]) -> None:

@@ -95,6 +95,8 @@ class JoinResponse(msgspec.Struct, array_like=True, frozen=True):
     data_format: int = UNVERSIONED  # The active shared format.
     without: tuple[str, ...] = ()  # The primary node's setting of that name.
     promised_format: int = 0  # Zero if the primary node has promised only `data_format`.
+    # With high availability, the version and value of each policy file and shared setting.
+    shared_items: dict[str, tuple[int, bytes | None]] = {}
 
 
 def encode(value: object) -> bytes:

@@ -163,6 +163,12 @@ class Service:
             partial(backup_findings, self.installation, self.env.wall_us())
         )
         findings += [finding for finding in backups if not finding.good]
+        if self.installation.shared_settings.exists():
+            from apid.operate.shared_settings_checks import check_shared_settings
+
+            findings += await self.env.offload(
+                lambda: list(check_shared_settings(self.installation))
+            )
         return Health(findings, rows, self.env.wall_us())
 
     async def _agents(self) -> list[dict[str, Any]]:

@@ -58,6 +58,11 @@ class _Providers(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     providers: dict[str, Provider] = {}
 
 
+def parse_providers(content: bytes) -> dict[str, Provider]:
+    """Return the providers in the text of federation.yaml, or raise msgspec.MsgspecError."""
+    return msgspec.yaml.decode(content, type=_Providers).providers
+
+
 def load_providers(path: Path) -> dict[str, Provider]:
     """Return the providers by ID, or none if the file does not exist.
 
@@ -65,7 +70,7 @@ def load_providers(path: Path) -> dict[str, Provider]:
         Corrupt: The file is invalid.
     """
     try:
-        return msgspec.yaml.decode(path.read_bytes(), type=_Providers).providers
+        return parse_providers(path.read_bytes())
     except FileNotFoundError:
         return {}
     except msgspec.MsgspecError as error:

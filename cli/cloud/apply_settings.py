@@ -25,11 +25,12 @@ from cli.cloud.init_data_dir import create_data_dir
 from cli.cloud.optional_services import apply_without
 from cli.cloud.ports import free_port
 from cli.cloud.public_address import refresh_self_signed_certificate
+from cli.cloud.shared_settings import save_and_publish
 from cli.cluster.readdress import apply_new_address, set_cluster_address
 from cli.settings.conversion import CONVERTED_SUFFIX, finish_conversion, read_settings
 from cli.settings.desired import OPTION, DesiredSettings, misspelled_variables
 from cli.settings.file import SettingsFile
-from cli.settings.schema import Values
+from cli.settings.schema import SETTINGS, Values
 from cli.upgrade.first_start import upgrade_node
 from core.data_format import DATA_FORMAT
 from core.errors import Conflict
@@ -46,6 +47,9 @@ def resolve(installation: Installation, options: Values) -> DesiredSettings:
     for warning in misspelled_variables(os.environ):
         click.echo(f"warning: {warning}", err=True)
     desired = DesiredSettings(installation)
+    for key in desired.ignored_variables():
+        text = f"{SETTINGS[key].variable} is ignored, because all nodes share {key}"
+        click.echo(f"warning: {text}: change it with `ringstack config set`", err=True)
     ignored = [key for key in PORTS if desired.applied and options.get(key) == 0]
     desired.add_options({key: value for key, value in options.items() if key not in ignored})
     return desired
@@ -54,19 +58,25 @@ def resolve(installation: Installation, options: Values) -> DesiredSettings:
 def check_unchanged(desired: DesiredSettings) -> list[str]:
     """Handle the options for a running cloud, and return the keys that await a restart.
 
+    With high availability, changes to shared settings are applied to all nodes instead.
+
     Raises:
         Conflict: An option would change a setting.
         Refused: A setting is invalid.
+        Unavailable: A shared setting has changed, and the database is unreachable.
     """
     config = desired_config(desired)
     changes = changes_of(desired, config)
     check_fixed(desired, changes)
+    changes = [change for change in changes if not desired.is_shared(change.key)]
     for change in changes:
         if desired.source(change.key) == OPTION:
             label = desired.label(change.key)
             raise Conflict("Running", f"stop the cloud first (`ringstack down`) to change {label}")
+    if desired.shared is not None:
+        save_and_publish(desired, config)
     # An older release may be running, so the directory is not converted now.
-    if desired.applied is not None and desired.applied.has_settings_file:
+    elif desired.applied is not None and desired.applied.has_settings_file:
         desired.file.save()
     return [change.key for change in changes]
 
@@ -182,6 +192,11 @@ def _change(desired: DesiredSettings, *, force_services: bool) -> None:
     if config.cluster_listen and keys & {"cluster_listen", "plain_links"}:
         set_cluster_address(installation, config.cluster_listen, plain_links=config.plain_links)
     desired.file.save()
+    if desired.shared is not None:
+        desired.shared.propose(config, desired.file)
+        if shared_keys := sorted(filter(desired.is_shared, keys)):
+            text = f"{', '.join(shared_keys)} will apply to all nodes"
+            click.echo(f"The change of {text} when this node reaches the database.", err=True)
     if keys & {"node", "zone"}:
         from cli.cluster.rename import rename
 

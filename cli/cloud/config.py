@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import click
-import msgspec
 
 from cli.cloud import init_data_dir
 from cli.cloud.apply_settings import resolve, save_edits
@@ -22,6 +21,7 @@ from cli.cloud.desired_config import (
     desired_config,
     initial_devices,
 )
+from cli.cloud.shared_settings import save_and_publish
 from cli.options import data_option, json_option
 from cli.settings import file as settings_file
 from cli.settings.conversion import applied_values
@@ -29,6 +29,8 @@ from cli.settings.desired import ENVIRONMENT, RETAINED, DesiredSettings
 from cli.settings.schema import SETTINGS, Values, describe_invalid, describe_unknown
 from core.errors import Conflict, Refused, RingstackError
 from core.installation import Installation
+from noded.cluster_state.settings.items import CERTIFICATE, FEDERATION
+from noded.cluster_state.settings.validation import check_file
 
 HIDDEN = "(hidden)"
 
@@ -70,6 +72,8 @@ def show(names: tuple[str, ...], data: Path, *, as_json: bool) -> None:
     for key in keys:
         value = _masked(key, values.get(key, desired.value(key)))
         rows[key] = {"value": value, "source": desired.source(key)}
+        if desired.is_shared(key):
+            rows[key]["shared"] = True
         if key in changes:
             rows[key]["applied"] = _masked(key, changes[key].old)
     if as_json:
@@ -79,8 +83,9 @@ def show(names: tuple[str, ...], data: Path, *, as_json: bool) -> None:
     click.echo(f"{'SETTING':<{width}}  {'SOURCE':<11}  VALUE")
     for key, row in rows.items():
         pending = f"  (applied: {_text(key, row['applied'])})" if "applied" in row else ""
+        shared = "  (shared)" if "shared" in row else ""
         text = HIDDEN if row["value"] == HIDDEN else _text(key, row["value"])
-        click.echo(f"{key:<{width}}  {row['source']:<11}  {text}{pending}")
+        click.echo(f"{key:<{width}}  {row['source']:<11}  {text}{pending}{shared}")
 
 
 def _describe(change: Change) -> str:
@@ -88,43 +93,30 @@ def _describe(change: Change) -> str:
     return f"{change.key}: {old} -> {new}"
 
 
-def _print_pending(installation: Installation, changes: Sequence[Change]) -> None:
-    if changes:
-        is_running = installation.supervisor_pid() is not None
-        click.echo(
-            f"These changes take effect {'after a restart' if is_running else 'at the next start'}:"
-        )
-    for change in changes:
-        click.echo(f"  {_describe(change)}")
+def _print_pending(desired: DesiredSettings, changes: Sequence[Change]) -> None:
+    is_running = desired.installation.supervisor_pid() is not None
+    headings = {
+        False: "after a restart" if is_running else "at the next start",
+        True: "on all nodes at the next `ringstack up`",
+    }
+    for is_shared, heading in headings.items():
+        group = [change for change in changes if desired.is_shared(change.key) == is_shared]
+        if group:
+            click.echo(f"These changes take effect {heading}:")
+        for change in group:
+            click.echo(f"  {_describe(change)}")
 
 
 def _document_problems(installation: Installation) -> Iterator[str]:
-    """Yield the errors in the YAML documents. Of a policy file, only the structure is checked."""
-    for path in (
-        installation.data / "federation.yaml",
-        *sorted(installation.policy.glob("*.yaml")),
-    ):
+    """Yield the errors in the YAML documents and in the shared certificate."""
+    paths = [installation.data / FEDERATION, installation.data / CERTIFICATE]
+    for path in filter(Path.exists, (*paths, *sorted(installation.policy.glob("*.yaml")))):
         try:
-            if not path.exists():
-                continue
-            if path.name == "federation.yaml":
-                from authd.federation.oidc import load_providers
-
-                load_providers(path)
-            elif path.name == "metering.yaml":
-                from meterd import settings as metering
-
-                metering.load(path)
-            elif path.name == "prices.yaml":
-                from meterd.accounting import prices
-
-                prices.load(path.parent)
-            else:
-                msgspec.yaml.decode(path.read_bytes(), type=dict[str, str | list[Any]] | None)
-        except msgspec.MsgspecError as error:
-            yield f"{path}: {error}"
-        except RingstackError as error:
-            yield error.message
+            check_file(str(path.relative_to(installation.data)), path.read_bytes())
+        except OSError as error:
+            yield f"{path}: {error.strerror}"
+        except Refused as error:
+            yield f"{path}{',' if error.message.startswith('line ') else ':'} {error.message}"
 
 
 @config.command()
@@ -137,7 +129,7 @@ def check(data: Path) -> None:
         desired = resolve(installation, {})
         new_config = desired_config(desired)
         changes = changes_of(desired, new_config)
-        _print_pending(installation, [change for change in changes if not change.is_fixed])
+        _print_pending(desired, [change for change in changes if not change.is_fixed])
         check_changes(desired, new_config)
         check_machine(desired, new_config, [change.key for change in changes])
         if desired.applied is None:
@@ -182,7 +174,7 @@ def _edit(installation: Installation, edits: Values) -> None:
     desired = resolve(installation, {})
     if desired.applied is not None and edits.get("initial_devices") is not None:
         raise Conflict("Settled", "the cloud exists: change its devices with `ringstack ring`")
-    desired.file.update(edits)
+    desired.assign(edits)
     overridden = [key for key in edits if desired.source(key) == ENVIRONMENT]
     for key in overridden:  # The edit must be valid when the variable is gone.
         del desired.environment[key]
@@ -192,9 +184,18 @@ def _edit(installation: Installation, edits: Values) -> None:
     changes = changes_of(desired, new_config)
     if edits.keys() & {*ADDRESS_SETTINGS, "cluster_listen", "metrics.port", "metrics.listen"}:
         check_machine(desired, new_config, [change.key for change in changes])
-    save_edits(desired)
+    if any(map(desired.is_shared, edits)) and installation.supervisor_pid() is not None:
+        save_and_publish(desired, new_config)
+        for change in changes:
+            if desired.is_shared(change.key):
+                click.echo(f"  {_describe(change)}")
+        changes = [change for change in changes if not desired.is_shared(change.key)]
+    else:
+        save_edits(desired)
+        if desired.shared is not None and any(map(desired.is_shared, edits)):
+            desired.shared.propose(new_config, desired.file)
     click.echo(f"Saved {desired.file.path}.")
-    _print_pending(installation, changes)
+    _print_pending(desired, changes)
     _print_notes(desired, edits, overridden)
 
 
@@ -213,7 +214,8 @@ def set_(words: tuple[str, ...], data: Path) -> None:
     """Validate settings and save them for the next start.
 
     Separate the items of a list with commas. The value `-` is read from standard input, so that a
-    secret is not visible in the process list.
+    secret is not visible in the process list. With high availability, a running node applies
+    shared settings to all nodes at once.
     """
     _edit(Installation(data), _parse_assignments(words))
 

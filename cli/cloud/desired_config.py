@@ -17,10 +17,10 @@ from cli.cloud import init_data_dir
 from cli.cloud.metrics_port import check_metrics_address
 from cli.cloud.optional_services import check_services_changeable
 from cli.cloud.ports import check_ports_free
-from cli.cloud.public_address import normalize_url
 from cli.cluster import readdress
 from cli.settings.conversion import applied_values
 from cli.settings.desired import DesiredSettings
+from cli.settings.public_url import normalize_url
 from cli.settings.schema import SETTINGS
 from core.errors import Conflict, Refused
 from core.http.forwarded import TrustedProxies

@@ -16,6 +16,7 @@ import click
 from apid.operate.backup_checks import check_backups
 from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, check_cloud, is_serving
 from apid.operate.processes import AGENT_SUPERVISOR, processes
+from apid.operate.shared_settings_checks import check_shared_settings
 from apid.services import runs_guests
 from cli.cloud.floating_ips import floating_ip_warnings
 from cli.cloud.up import command_line_for
@@ -71,6 +72,7 @@ def check_installation(installation: Installation) -> Iterator[Finding]:
     if not rows:
         yield Finding("cloud", False, "not running; `ringstack up` starts it")
         return
+    yield from check_shared_settings(installation)
     env = RealEnv()
     yield from asyncio.run(
         check_cloud(env, installation, rows, lambda: fetch_network_agents(env, installation))

@@ -10,6 +10,7 @@ import msgspec
 
 from cli.api_client import OpenStack
 from cli.cloud.init_data_dir import new_password
+from cli.cloud.shared_settings import share_password
 from cli.credentials import VALID, check_password
 from cli.options import data_option
 from core.errors import Conflict
@@ -37,6 +38,7 @@ def password(data: Path, *, ask: bool) -> None:
         else new_password()
     )
     name = asyncio.run(set_password(installation, chosen_password))
+    share_password(installation, chosen_password)
     installation.write_secrets(msgspec.structs.replace(stored_secrets, key=chosen_password))
     click.echo(f"`ringstack env` prints the password of {name}")
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import datetime as dt
 import functools
-import re
 import socket
 from collections.abc import Callable
 from pathlib import Path
@@ -14,13 +13,12 @@ from urllib.parse import urlsplit
 import click
 
 from cli.settings.conversion import stored_path
+from cli.settings.public_url import DEFAULT_PORTS
 from core.errors import Refused
 from core.installation import Config, Installation, host_of, public_addresses, reachable_host
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-HOST = re.compile("[a-z0-9.:_-]+")
-DEFAULT_PORTS = {"http": 80, "https": 443}
 OPTIONS = (
     click.option(
         "--tls/--no-tls", default=None, help="Serve HTTPS with a self-signed certificate."
@@ -63,30 +61,6 @@ def certificate_options(
         "certificate": stored_path(installation, str(certificate.absolute())),
         "certificate_key": stored_path(installation, str(certificate_key.absolute())),
     }
-
-
-def normalize_url(url: str) -> str:
-    """Normalize a public URL to SCHEME://HOST[:PORT], omitting the default port.
-
-    An empty string is returned unchanged.
-
-    Raises:
-        Refused: The URL does not have this form.
-    """
-    if not url:
-        return ""
-    try:
-        parts = urlsplit(url)
-        host = (parts.hostname or "").encode("idna").decode()
-        is_valid = parts.scheme in DEFAULT_PORTS and HOST.fullmatch(host) and parts.port != 0
-    except ValueError:
-        is_valid = None
-    if not is_valid or parts.path not in {"", "/"} or parts.query or parts.fragment or "@" in url:
-        raise Refused(
-            "BadAddress", f"{url[:200]!r} is not an address like https://cloud.example.org:5000"
-        )
-    port = "" if parts.port in {None, DEFAULT_PORTS[parts.scheme]} else f":{parts.port}"
-    return f"{parts.scheme}://{f'[{host}]' if ':' in host else host}{port}"
 
 
 def refresh_self_signed_certificate(installation: Installation) -> None:

@@ -284,6 +284,10 @@ def store_join_response(
         ),
         msgspec.json.decode(response.secrets, type=Secrets),
     )
+    if response.shared_items:
+        from noded.cluster_state.settings.local_copy import import_entries
+
+        import_entries(installation, response.shared_items)
 
 
 def is_remote_loopback(url: str, config: Config) -> bool:

@@ -12,12 +12,14 @@ import msgspec
 from cli.settings import schema
 from cli.settings.conversion import applied_values, read_settings
 from cli.settings.schema import SETTINGS, VARIABLE_PREFIX, Values
+from cli.settings.shared import normalized, shared_settings
 from core.errors import Refused
 from core.installation import Installation
 from core.settings.node import NodeSettings
 
 OPTION, ENVIRONMENT, FILE, DEFAULT = "option", "environment", "file", "default"
 RETAINED = "kept"  # The value of the last start, for a setting that has no other source.
+CLOUD = "cloud"  # The value of a shared setting with high availability, unless it has been edited.
 MISSPELLING_SIMILARITY = 0.85
 Struct = TypeVar("Struct", bound=msgspec.Struct)
 
@@ -63,10 +65,12 @@ class DesiredSettings:
         file: The settings file, including the options that are to be saved in it.
         options: The values from the command line.
         is_joining: The node is new, and will get its ring from a cluster.
+        shared: The cloud's shared settings, or None without high availability.
     """
 
     def __init__(self, installation: Installation) -> None:
         self.installation = installation
+        self.shared = shared_settings(installation)
         self.applied = installation.config() if installation.exists else None
         self.file = read_settings(installation, self.applied)
         self.options: Values = {}
@@ -81,9 +85,30 @@ class DesiredSettings:
         An option that restates the file or the default leaves the file unchanged.
         """
         self.options |= options
+        if self.shared is not None:
+            self.shared.assigned |= options.keys()
         for key, value in options.items():
             if value != self.file.values.get(key, SETTINGS[key].default):
                 self.file.update({key: None if value == SETTINGS[key].default else value})
+
+    def assign(self, edits: Values) -> None:
+        """Set values in the file, and remove the keys whose new value is None."""
+        self.file.update(edits)
+        if self.shared is not None:
+            self.shared.assigned |= edits.keys()
+
+    def is_shared(self, key: str) -> bool:
+        """Return True if a change of a setting applies to all nodes."""
+        return self.shared is not None and SETTINGS[key].is_shared
+
+    def ignored_variables(self) -> list[str]:
+        """Return the keys of the shared settings whose variables contradict the cloud's values."""
+        cloud = self._layers()[CLOUD]
+        return [
+            key
+            for key in filter(self.is_shared, self.environment)
+            if normalized(key, self.environment) != normalized(key, cloud)
+        ]
 
     def change_services(self, disable: Collection[str], enable: Collection[str] = ()) -> None:
         """Apply `--without` and `--with`, which edit the `without` setting instead of replacing it.
@@ -107,11 +132,16 @@ class DesiredSettings:
             ENVIRONMENT: self.environment,
             FILE: self.file.values,
             RETAINED: self._retained,
+            CLOUD: self.shared.values if self.shared else {},
         }
 
     def source(self, key: str) -> str:
-        """Return OPTION, ENVIRONMENT, FILE, RETAINED or DEFAULT."""
-        return next((name for name, values in self._layers().items() if key in values), DEFAULT)
+        """Return OPTION, ENVIRONMENT, FILE, RETAINED, CLOUD or DEFAULT."""
+        sources: tuple[str, ...] = (OPTION, ENVIRONMENT, FILE, RETAINED)
+        if self.shared is not None and self.is_shared(key):
+            sources = (OPTION, FILE) if self.shared.is_edited(key, self.file) else (CLOUD,)
+        layers = self._layers()
+        return next((name for name in sources if key in layers[name]), DEFAULT)
 
     def value(self, key: str) -> Any:
         """Return the value of a setting, or None if it is absent and has no default."""

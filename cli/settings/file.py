@@ -27,6 +27,8 @@ HEADER = """\
 # or run `ringstack config set KEY VALUE`. Then run `ringstack config check`.
 # The options of `ringstack up` override the RINGSTACK_* environment variables, which override
 # this file. `ringstack up` saves its options here.
+#
+# With high availability, a change to a setting that is marked "Shared" applies to all nodes.
 """
 TABLE_LINE = re.compile(r"\s*\[\[?([\w\s.\"'-]+)\]\]?\s*(#.*)?$")
 KEY_LINE = re.compile(r"\s*([\w\s.\"'-]+)=")
@@ -52,6 +54,7 @@ def template() -> str:
             blocks.append(f"\n[{table.name}]\n{_comment(table.description)}")
         for setting in settings:
             notes = " Required if this table is used." if setting.is_required else ""
+            notes += " Shared." * setting.is_shared
             default = format_value("" if setting.default is None else setting.default)
             blocks.append(f"{_comment(setting.description + notes)}\n#{setting.name} = {default}")
     return "\n\n".join(blocks) + "\n"
@@ -167,15 +170,21 @@ class SettingsFile:
         if problems:
             raise Refused("BadSettings", "\n".join(problems))
         secrets = [key for key, value in self.values.items() if value and SETTINGS[key].is_secret]
-        if secrets and self.exists:
-            status = self.path.stat()
-            # A package's file belongs to root, and the daemons' user reads it through the group.
-            if status.st_mode & (0o077 if status.st_uid else 0o007):
-                raise Refused(
-                    "OpenSecrets",
-                    f"{self.path.resolve()} is readable by other users, so it cannot hold the "
-                    f"secret {secrets[0]}: run chmod {600 if status.st_uid else 640} on it",
-                )
+        if secrets and self.is_exposed:
+            raise Refused(
+                "OpenSecrets",
+                f"{self.path.resolve()} is readable by other users, so it cannot hold the secret "
+                f"{secrets[0]}: run chmod {600 if self.path.stat().st_uid else 640} on it",
+            )
+
+    @property
+    def is_exposed(self) -> bool:
+        """True if the file exists and other users can read it."""
+        if not self.exists:
+            return False
+        status = self.path.stat()
+        # A package's file belongs to root, and the daemons' user reads it through the group.
+        return bool(status.st_mode & (0o077 if status.st_uid else 0o007))
 
     def check_writable(self) -> None:
         """Raise Refused if there are edits that `save` could not write."""

@@ -27,6 +27,7 @@ def tables() -> str:
         for setting in settings:
             absent = "required" if setting.is_required else "none"
             notes = " Secret." * setting.is_secret + " Kept if absent." * setting.is_kept
+            notes += " Shared." * setting.is_shared
             cells = {
                 "Key": f"`{setting.name}`",
                 "Option": setting.option and f"`{setting.option}`",

@@ -17,6 +17,7 @@ import msgspec.inspect
 
 from core.installation import Config
 from core.settings.node import NodeSettings
+from core.settings.shared import DAEMONS_BY_FIELD
 
 VARIABLE_PREFIX = "RINGSTACK_"
 SHORTENED_SIMILARITY = 0.7  # Of one word of a name to the whole name, within the same table.
@@ -51,6 +52,12 @@ class Setting(NamedTuple):
     def name(self) -> str:
         """The key within its table."""
         return self.key.rpartition(".")[2]
+
+    @property
+    def is_shared(self) -> bool:
+        """True if all nodes have the same value when high availability is enabled."""
+        first = self.key.partition(".")[0]
+        return (TABLES[first].attribute if self.table else first) in DAEMONS_BY_FIELD
 
     @property
     def variable(self) -> str:

@@ -28,6 +28,7 @@ log = logging.getLogger("ringstack.supervisor")
 
 READY_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 15.0
+RESTART_WAIT_S = 10.0
 CLEANUP_TIMEOUT_S = 90.0  # Allows for the minute that guests have to shut down.
 MALLOC_LOW_MEMORY = {  # glibc allocator settings that minimize memory use. See mallopt(3).
     "MALLOC_ARENA_MAX": "1",
@@ -83,6 +84,7 @@ class Daemon:
         self._installation = installation
         self._process: asyncio.subprocess.Process | None = None
         self.stopping = False
+        self.is_restarting = False  # True if `restart` has caused the exit, which is not a crash.
         self.listener: socket.socket | None = None
         self._heartbeat_fd = -1
         self._has_heartbeat = True  # True if a heartbeat arrived since the last check.
@@ -240,6 +242,25 @@ class Daemon:
     async def stop(self) -> None:
         """Send SIGTERM, and SIGKILL after `STOP_TIMEOUT_S` seconds."""
         self.stopping = True
+        await self._terminate()
+
+    async def restart(self) -> None:
+        """End the process, and wait up to `RESTART_WAIT_S` seconds until its successor is ready.
+
+        A daemon that is not running reads the new settings when the supervisor starts it.
+        """
+        process = self._process
+        if process is None or process.returncode is not None:
+            return
+        self.is_restarting = True
+        await self._terminate()
+        deadline = time.monotonic() + RESTART_WAIT_S
+        while self._process is process or self.state.starting:
+            if self.stopping or time.monotonic() > deadline:
+                return
+            await asyncio.sleep(0.05)
+
+    async def _terminate(self) -> None:
         if self._process is None or self._process.returncode is not None:
             return
         self._process.send_signal(signal.SIGCONT)

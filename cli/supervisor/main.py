@@ -86,6 +86,7 @@ class Supervisor:
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             loop.add_signal_handler(number, self._on_stop_signal)
         listeners = self._listen()
+        config = self._installation.config()
         self._spawn(self._maintain_ballast())
         self._spawn(self._monitor_hangs())
         started = await self._start_until_stopped()
@@ -103,6 +104,10 @@ class Supervisor:
         if started:
             self._spawn(self._start_late())
             self._spawn(self._follow_ring())
+            if config.cluster_listen is not None:
+                from cli.supervisor import shared_settings
+
+                self._spawn(shared_settings.follow(self._installation, self.daemons, config))
             await self._stop.wait()
         for task in self._tasks:
             task.cancel()
@@ -227,12 +232,14 @@ class Supervisor:
             status = await daemon.wait()
             if daemon.stopping or self._stop.is_set():
                 return
-            restart = after_exit(crashes, time.monotonic() - started)
-            crashes = restart.crashes
-            log.warning("%s exited with status %d; restarting it", daemon.spec.name, status)
-            await asyncio.sleep(restart.delay_s)
+            if not daemon.is_restarting:
+                restart = after_exit(crashes, time.monotonic() - started)
+                crashes = restart.crashes
+                log.warning("%s exited with status %d; restarting it", daemon.spec.name, status)
+                await asyncio.sleep(restart.delay_s)
+                daemon.state.restarts += 1
+            daemon.is_restarting = False
             started = time.monotonic()
-            daemon.state.restarts += 1
             try:
                 await daemon.start()
             except OSError:

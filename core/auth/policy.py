@@ -189,6 +189,15 @@ class Policy:
         )
 
 
+def is_valid_check(check: str | list[Any]) -> bool:
+    """Return True if oslo.policy can parse a rule. It replaces any invalid part with `!`."""
+    try:
+        parsed = oslo.Rules.from_dict({"rule": check})["rule"]
+    except (AttributeError, TypeError, ValueError):
+        return False
+    return isinstance(parsed, checks.BaseCheck) and str(parsed).count("!") <= str(check).count("!")
+
+
 def flatten(target: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
     """Flatten nested dicts, so that `{"user": {"id": 1}}` becomes `{"user.id": 1}`."""
     flattened: dict[str, Any] = {}

@@ -14,6 +14,7 @@ from core.sql.schema_upgrade import migrate
 from noded import certificate_authority
 from noded.cluster_state import documents
 from noded.cluster_state.migrations import SCHEMA
+from noded.cluster_state.settings.sync import seed as seed_shared_settings
 from ring.store import RingStore
 
 MEMBERSHIP = "identity/roster.json"
@@ -28,6 +29,8 @@ async def activate(installation: Installation, controllers: Sequence[str]) -> No
             old = Trust(installation.identity).membership()
             if old.controllers == tuple(controllers):
                 return
+            if not old.controllers:
+                await seed_shared_settings(installation, database)
             membership = msgspec.structs.replace(
                 old, version=old.version + 1, controllers=tuple(controllers)
             )

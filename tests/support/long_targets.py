@@ -149,6 +149,10 @@ TARGETS = {
         "High availability: a lost primary node, a cold start, shared policies",
         "ha/test_lab.py",
     ),
+    "ha-settings": Target(
+        "Policies, shared settings, activity and login links across nodes",
+        "system/test_shared_settings.py",
+    ),
     "backup": Target("Backup and restore of real clouds", "operations/test_backup.py"),
     "upgrade": Target("Upgrades and rollbacks of real clouds", "operations/test_upgrade.py"),
     "monitoring": Target(

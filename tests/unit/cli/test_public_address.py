@@ -14,9 +14,10 @@ from cli.cloud import self_signed
 from cli.cloud.apply_settings import apply_settings, resolve
 from cli.cloud.env import local_variables, variables
 from cli.cloud.init_data_dir import install
-from cli.cloud.public_address import normalize_url, public_options
+from cli.cloud.public_address import public_options
 from cli.cloud.up import option_values
 from cli.main import main
+from cli.settings.public_url import normalize_url
 from core.errors import Refused
 from core.http.server_certificate import tls_context
 from core.installation import Installation, public_addresses
