@@ -65,7 +65,8 @@ class Exports(Protocol):
         """Export a volume for one attachment.
 
         `after` is the writer that `describe` returned. If another writer has taken over since, the
-        request does not displace it, however late the request arrives.
+        request does not displace it, however late the request arrives. The export replaces a
+        relay of the same attachment, whose clients then reconnect.
 
         Raises:
             NotFound: The volume does not exist.
@@ -82,6 +83,13 @@ class Exports(Protocol):
 
     async def close(self, attachment_id: str) -> None:
         """Close an attachment's export and disconnect its clients. Flushed writes are kept."""
+        ...
+
+    async def close_unused(self, attachment_id: str) -> None:
+        """Close an attachment's export if it is fenced, or its relay if that has no clients.
+
+        Unlike `close`, this is harmless if it arrives after the attachment has moved back.
+        """
         ...
 
     async def flush(self, volume_id: str) -> None:

@@ -22,6 +22,7 @@ from blockd.access import caller_project_id, get_authorized_row, policy_target
 from blockd.db import attachments, job_queue, references, snapshots, volume_types, volumes
 from blockd.operations import create_volume, delete_volume, export_placement, reimage
 from blockd.operations.filesystems import Filesystem
+from blockd.operations.live_migration import AttachmentMigration
 from blockd.schemas import CommonFields, VolumeFields
 from blockd.service import Service
 from blockd.states import IDLE_STATUSES, SnapshotEvent, VolumeEvent
@@ -91,6 +92,7 @@ class VolumeAPI:
 
     def __init__(self, service: Service) -> None:
         self._service = service
+        self.migration = AttachmentMigration(service)
 
     def _context_for_rule(self, context: RequestContext, rule: str) -> RequestContext:
         return context.with_policy(self._service.policy, rule)

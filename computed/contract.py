@@ -15,7 +15,8 @@ the service may have less information than the host. Both sides use the role `se
 from __future__ import annotations
 
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
 import msgspec
@@ -93,6 +94,37 @@ class Command(msgspec.Struct, frozen=True):
     argument: str = ""
 
 
+class Migration(msgspec.Struct, frozen=True):
+    """A live migration in which a host takes part (see `computed.migration_protocol`)."""
+
+    id: str
+    source: str
+    target: str
+    address: str  # The target's `Capacity.migration_address`.
+    phase: str
+    # The source must keep the guest, or the target must discard a copy that it has not resumed.
+    abort: bool = False
+    force_complete: bool = False  # The source must pause the guest.
+    timeout_s: int = 300  # Time allowed for copying the memory.
+
+
+class MemoryProgress(msgspec.Struct, frozen=True):
+    """The progress of a live migration, in bytes. Changed memory is processed again."""
+
+    total: int = 0
+    processed: int = 0
+    remaining: int = 0
+
+
+class MigrationReport(msgspec.Struct, frozen=True):
+    """A host's state in a live migration."""
+
+    id: str
+    state: str
+    fault: str = ""
+    memory: MemoryProgress = MemoryProgress()
+
+
 class DesiredServer(msgspec.Struct, frozen=True):
     """The desired state of one server on a host.
 
@@ -106,6 +138,7 @@ class DesiredServer(msgspec.Struct, frozen=True):
     stop_s: int = 60  # Time allowed for the guest to shut down.
     # IDs of attachments and ports that were desired earlier and must now be removed.
     gone: tuple[str, ...] = ()
+    migration: Migration | None = None  # While this is set, all other changes wait.
 
     @property
     def device_ids(self) -> set[str]:
@@ -136,6 +169,7 @@ class Observed(msgspec.Struct, frozen=True):
     interfaces: tuple[str, ...] = ()  # IDs of the ports plugged into the guest.
     vnc_port: int = 0
     started_us: int = 0  # Wall-clock time of the guest's first instruction.
+    migration: MigrationReport | None = None
 
 
 class FirmwareVariables(msgspec.Struct, frozen=True):
@@ -156,6 +190,9 @@ class Capacity(msgspec.Struct, frozen=True):
     host_ip: str = ""
     cpu_info: dict[str, str] = {}
     traits: tuple[str, ...] = ()
+    migration_address: str = ""  # HOST:PORT for incoming live migrations; empty if unsupported.
+    cpu_vendor: str = ""
+    cpu_features: str = ""  # The features that guests can use, separated by spaces.
 
 
 class HostReport(msgspec.Struct, frozen=True):
@@ -171,6 +208,48 @@ class HostReport(msgspec.Struct, frozen=True):
     busy: tuple[str, ...] = ()
 
 
+class Migrator(Protocol):
+    """Contract for the live migration of guests. Errors are those of `Hypervisor`."""
+
+    def accept(
+        self, domain: Domain, migration: Migration, on_hand_over: Callable[[], None]
+    ) -> AbstractAsyncContextManager[None]:
+        """Accept a defined guest from the migration's source for the duration of the context.
+
+        The guest arrives paused. `on_hand_over` is called once the source's copy has ended.
+        """
+        ...
+
+    async def send(self, server_id: str, migration: Migration) -> None:
+        """Copy a guest to the target, where it stays paused, and end the local copy.
+
+        Cancelling the call interrupts the transfer. Only `settle` gives the reliable outcome.
+        """
+        ...
+
+    async def progress(self, server_id: str) -> MemoryProgress:
+        """Return the progress of a transfer, with a `total` of 0 if no memory is being copied."""
+        ...
+
+    async def settle(self, server_id: str) -> bool:
+        """Abort any transfer, wait for its end, and return True if the guest was sent.
+
+        A guest that was not sent may be left paused.
+        """
+        ...
+
+    async def hand_over(self, server_id: str, migration: Migration) -> None:
+        """Notify the target that a guest was sent, and send it the guest's console log."""
+        ...
+
+    async def activate(self, server_id: str, *, resume: bool) -> None:
+        """Resume a paused guest if `resume` is set, announce it and let its disks reconnect.
+
+        Do nothing if the guest is powered off or unknown.
+        """
+        ...
+
+
 class Hypervisor(Protocol):
     """Contract for hypervisor drivers: libvirt and the in-memory fake.
 
@@ -178,6 +257,11 @@ class Hypervisor(Protocol):
     which succeeds. They raise Refused for an impossible operation and Unavailable if a retry may
     help.
     """
+
+    @property
+    def migrator(self) -> Migrator:
+        """The live migration operations."""
+        ...
 
     async def capacity(self) -> Capacity:
         """Return the host's resources and capabilities."""

@@ -26,7 +26,7 @@ from computed.db import claims, flavors, hosts, migration_records, servers
 from computed.db.quotas import QUOTA
 from computed.db.servers import DISKS, TABLE, ActionStart
 from computed.errors import forbidden, invalid, resource_not_found
-from computed.jobs import build, devices, hotplug, images, power
+from computed.jobs import build, devices, hotplug, images, live_migration_steps, power
 from computed.scheduler import select_host
 from computed.schemas import Tag
 from computed.server_request import ServerRequest
@@ -167,6 +167,7 @@ class ServerAPI:
             # Keep a volume that is being detached, even if it was to be deleted with the server.
             detaching = (DISKS.c.id.in_(detaching_ids), DISKS.c.hidden.is_(False))
             await rows.update_where(db, DISKS, {"delete_with_server": False}, *detaching)
+        await live_migration_steps.cancel_for_delete(db, service, row)
         await images.cancel_jobs(db, service, server_id)
         disks = await servers.get_disks(db, server_id)
         attached = [disk["attachment_id"] for disk in disks if disk["attachment_id"]]
@@ -246,6 +247,28 @@ class ServerAPI:
         if host:
             await hosts.check_exists(db, host)
         await self._start_migration(db, context, row, host=host)
+
+    async def live_migrate(
+        self,
+        db: Connection,
+        context: RequestContext,
+        server_id: str,
+        host: str = "",
+        *,
+        force: bool = False,
+    ) -> str:
+        """Live-migrate a server to `host` or any other host, and return the migration's ID.
+
+        The status is MIGRATING until the server has moved, or has stayed after a failure. With
+        `force`, `host` is exempt from zones, server groups, traits and hints. Refused explains why
+        no host can receive the server.
+        """
+        rule = "os-migrate-server:migrate_live"
+        row = await self._for_action(db, context, server_id, rule, "os-migrateLive")
+        servers.check_on_host(row)
+        if host:
+            await hosts.check_exists(db, host)
+        return await live_migration_steps.start(db, self._service, context, row, host, force=force)
 
     async def _start_migration(
         self,

@@ -89,7 +89,7 @@ ACTIONS: dict[str, Action] = {
         Action("delete_server_metadata", (ACTIVE, PAUSED, SUSPENDED, STOPPED), ""),
         Action("changePassword", (ACTIVE,), ""),
         Action("trigger_crash_dump", (ACTIVE, PAUSED, RESCUED, RESIZED, ERROR), ""),
-        Action("os-migrateLive", (ACTIVE, PAUSED), ""),
+        Action("os-migrateLive", (ACTIVE, PAUSED), "migrating"),
         Action("get_diagnostics", (ACTIVE, PAUSED, RESCUED, RESIZED, SUSPENDED, STOPPED), ""),
         Action("restore", (), ""),
         Action("delete", UNDELETED_STATES, "deleting", DELETED),
@@ -107,6 +107,7 @@ RESIZE = dict.fromkeys(
 STATUSES: dict[str, dict[str, str]] = {
     ACTIVE: {
         "": "ACTIVE",
+        "migrating": "MIGRATING",
         "rebooting": "REBOOT",
         "rebooting_hard": "HARD_REBOOT",
         **REBUILD,
@@ -120,7 +121,7 @@ STATUSES: dict[str, dict[str, str]] = {
         **RESIZE,
     },
     RESIZED: {"": "VERIFY_RESIZE", "resize_reverting": "REVERT_RESIZE"},
-    PAUSED: {"": "PAUSED", "rebooting_hard": "HARD_REBOOT"},
+    PAUSED: {"": "PAUSED", "migrating": "MIGRATING", "rebooting_hard": "HARD_REBOOT"},
     SUSPENDED: {"": "SUSPENDED", "rebooting_hard": "HARD_REBOOT"},
     RESCUED: {"": "RESCUE"},
     ERROR: {"": "ERROR", "rebooting_hard": "HARD_REBOOT", **REBUILD},

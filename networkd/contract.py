@@ -85,12 +85,16 @@ class Port(msgspec.Struct, frozen=True):
     hostname: str = ""
     project_id: str = ""
     hostname_set_us: int = msgspec.field(default=0, name="named_us")
+    migrating_to: str = ""  # A second host that wires the port during a live migration.
+    former_hosts: tuple[str, ...] = ()  # The guest may still use their DHCP addresses.
 
 
 def is_guest(port: Port, host: str) -> bool:
-    """Return True if the port belongs to a guest on `host`."""
+    """Return True if the port belongs to a guest that is on `host` or migrating to it."""
     return (
-        port.host == host and bool(port.owner) and not port.owner.startswith(SERVICE_OWNER_PREFIX)
+        host in {port.host, port.migrating_to or port.host}
+        and bool(port.owner)
+        and not port.owner.startswith(SERVICE_OWNER_PREFIX)
     )
 
 
@@ -256,6 +260,7 @@ class HostReport(msgspec.Struct, frozen=True):
             The API must not allocate their addresses and VXLAN IDs again.
         mtus: The MTU towards other hosts, by physical network name. The entry with the empty
             name applies to tunnels.
+        migrating_ports: The target of each live-migrating port in the applied state, by port ID.
     """
 
     version: str  # Version of the desired state that this report refers to.
@@ -267,6 +272,7 @@ class HostReport(msgspec.Struct, frozen=True):
     faults: dict[str, str] = {}
     retained: dict[str, RetainedPort] = msgspec.field(default_factory=dict, name="kept")
     mtus: dict[str, int] = {}
+    migrating_ports: dict[str, str] = {}
 
 
 def tap_name(port_id: str) -> str:

@@ -28,6 +28,7 @@ from networkd.hostsync import sent_state
 from networkd.hostsync.desired_state import subnet_of
 from networkd.hostsync.invalidation import changing, notify_hosts
 from networkd.ipam import quarantine
+from networkd.port_migration import PortMigration
 from networkd.service import Service
 from networkd.states import PortEvent
 from networkd.tables import network, router
@@ -85,6 +86,7 @@ class PortAPI:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._ports = Ports(service)
+        self.migration = PortMigration(service)
 
     async def networks(
         self, db: Connection, context: RequestContext, ids: Sequence[str] = ()

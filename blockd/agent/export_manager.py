@@ -21,6 +21,7 @@ from pathlib import Path
 
 import msgspec
 
+from blockd.agent.export_calls import check_name, disk_key_of, is_same_export, is_view
 from blockd.agent.exports_file import ExportsFile, read_exports_file
 from blockd.agent.read_only import ReadOnly
 from blockd.agent.relay import Relay
@@ -30,14 +31,12 @@ from blockd.contract import ExportInfo, ExportRow
 from blockd.nbd.export import Export, derive_secret
 from blockd.nbd.server import NbdServer
 from core.checksummed_json import with_sum
-from core.errors import Conflict, Corrupt, NotFound, Refused, RingstackError, Unavailable
+from core.errors import Conflict, Corrupt, NotFound, RingstackError, Unavailable
 from core.real import write_durably
 from volume.contract import Disk, Overtaken, VolumeInfo, Volumes
 
 log = logging.getLogger("ringstack.block")
 
-NAME_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-")
-NAME_MAX = 64
 RESTORE_BACKOFF_S = (0.5, 1.0, 2.0, 5.0)
 CHECK_INTERVAL_S = 1.0  # Interval between checks for failed disks.
 CHECKS_PER_OWNERSHIP_QUERY = (
@@ -113,6 +112,8 @@ class ExportManager:
         async with self._lock:
             if not is_view(call):
                 await self._close_lost(call.volume_id)
+            if call.name in self._relay_calls:
+                await self._close_relay_for(call)
             existing = self._open_calls.get(call.name)
             if existing is not None and not is_same_export(existing, call):
                 raise Conflict(
@@ -125,6 +126,12 @@ class ExportManager:
                 export.set_limits(call.limits)
                 self._save_state(calls={**self._open_calls, call.name: call})
             return self._info(export)
+
+    async def _close_relay_for(self, call: OpenCall) -> None:
+        """Disconnect a relay's clients before the fence, which would fail their requests."""
+        if call.after and call.after != (await self._volumes.describe(call.volume_id)).writer:
+            raise Unavailable("Late", f"volume {call.volume_id} has a newer attachment")
+        await self._close_relay(call.name)
 
     async def _record_and_serve(self, call: OpenCall, *, new: bool) -> Export:
         """Record the export durably, then serve it."""
@@ -149,6 +156,14 @@ class ExportManager:
                 await self._close_relay(name)
             else:
                 await self._close_export(name)
+
+    async def close_unused(self, name: str) -> None:
+        """Stop an export if its volume is attached elsewhere, or a relay if it has no clients."""
+        async with self._lock:
+            if call := self._open_calls.get(name):
+                await self._close_lost(call.volume_id)
+            elif name not in self._relays or not self._relays[name].has_clients:
+                await self._close_relay(name)
 
     async def _close_export(self, name: str) -> None:
         await self._server.remove(name)
@@ -179,6 +194,8 @@ class ExportManager:
         """
         check_name(call.name)
         async with self._lock:
+            if export_call := self._open_calls.get(call.name):
+                await self._close_lost(export_call.volume_id)
             if call.name in self._open_calls:
                 raise Conflict(
                     "ExportExists", f"{call.name} is already a local export on this node"
@@ -547,16 +564,6 @@ class ExportManager:
         self._open_calls, self._relay_calls, self._owners = calls, relays, owners
 
 
-def is_same_export(call: OpenCall, other: OpenCall) -> bool:
-    """Return True if two calls request the same export, ignoring `limits` and `after`."""
-    return call == msgspec.structs.replace(other, limits=call.limits, after=call.after)
-
-
-def is_view(call: OpenCall) -> bool:
-    """Return True if the call requests a read-only export of a snapshot or a past point in time."""
-    return bool(call.snapshot_id or call.time_us)
-
-
 def attached_elsewhere_error(info: VolumeInfo) -> Conflict:
     """Return the error for a volume that has since been attached elsewhere."""
     if not info.owner:
@@ -571,14 +578,3 @@ def is_unwritable(shared: _SharedDisk) -> bool:
     except RingstackError:
         return True
     return False
-
-
-def disk_key_of(call: OpenCall) -> tuple[str, str, int]:
-    """Return the key that all exports of the same disk share."""
-    return call.volume_id, call.snapshot_id, call.time_us
-
-
-def check_name(name: str) -> None:
-    """Raise Refused unless the export name is safe as a socket file name."""
-    if not 0 < len(name) <= NAME_MAX or not NAME_CHARACTERS.issuperset(name):
-        raise Refused("BadName", "an export name must consist of 1 to 64 letters, digits, - and _")

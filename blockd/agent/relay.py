@@ -41,6 +41,11 @@ class Relay:
         self._server: asyncio.Server | None = None
         self._connections: set[asyncio.Task[None]] = set()
 
+    @property
+    def has_clients(self) -> bool:
+        """True if a client is connected."""
+        return bool(self._connections)
+
     async def listen(self) -> None:
         """Accept clients on the socket, which only its owner may open."""
         make_directory(self._path.parent)

@@ -37,6 +37,7 @@ class RpcServer:
         self._handlers: dict[int, tuple[type[msgspec.Struct] | None, RpcHandler]] = {
             wire.OPEN: (wire.OpenCall, self._open),
             wire.CLOSE: (wire.CloseCall, lambda call: manager.close(call.name)),
+            wire.CLOSE_UNUSED: (wire.CloseCall, lambda call: manager.close_unused(call.name)),
             wire.FLUSH: (wire.FlushCall, lambda call: manager.flush(call.volume_ids)),
             wire.RESIZE: (wire.ResizeCall, lambda call: manager.resize(call.volume_id, call.size)),
             wire.SNAPSHOT: (wire.SnapshotCall, lambda call: manager.snapshot(call.pairs)),
@@ -146,6 +147,10 @@ class DaemonExports:
     async def close(self, attachment_id: str) -> None:
         """Close an attachment's export."""
         await self._call(wire.CLOSE, wire.CloseCall(attachment_id))
+
+    async def close_unused(self, attachment_id: str) -> None:
+        """Close an attachment's fenced export or unused relay."""
+        await self._call(wire.CLOSE_UNUSED, wire.CloseCall(attachment_id))
 
     async def flush(self, volume_id: str) -> None:
         """Make the clients' writes to a volume durable."""

@@ -19,7 +19,8 @@ LIST = 85
 HOLD = 86
 RELEASE = 87
 RELAY = 88
-OPERATIONS = frozenset(range(OPEN, RELAY + 1))
+CLOSE_UNUSED = 89
+OPERATIONS = frozenset(range(OPEN, CLOSE_UNUSED + 1))
 
 # Reply statuses.
 OK = 0

@@ -122,6 +122,12 @@ async def reserve(
             f"Volume {volume['id']} status must be available to reserve, but the current "
             f"status is {volume['status']}."
         )
+    others = await volumes.get_attachments(db, volume["id"]) if shared else []
+    if any(map(export_placement.migration_target_of, others)):
+        raise bad_request(
+            f"Volume {volume['id']} belongs to a server that is being live-migrated. Retry when "
+            "the migration has ended."
+        )
     if mode == "rw" and volume["read_only"]:
         raise bad_request(f"Volume {volume['id']} is read-only.")
     row = new_row(service, volume, mode=mode, instance_id=instance_id)

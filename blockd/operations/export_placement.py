@@ -39,7 +39,14 @@ def node_of(row: AttachmentRow) -> str:
     return _connection_field(row["connection"], "node")
 
 
-def _connection_field(connection: ConnectionInfo | None, name: Literal["node", "via"]) -> str:
+def migration_target_of(row: AttachmentRow) -> str:
+    """Return the host to which an attachment is being live-migrated, or an empty string."""
+    return _connection_field(row["connection"], "migrating_to")
+
+
+def _connection_field(
+    connection: ConnectionInfo | None, name: Literal["node", "via", "migrating_to"]
+) -> str:
     return connection["data"].get(name, "") if connection else ""
 
 
@@ -90,7 +97,8 @@ async def open_export(
         if attachment_row["id"] != row["id"]
     ]
     node = other_nodes[0] if other_nodes else host_node
-    for attachment_row in connected_rows:
+    # A live migration fences the old export instead, because its guest is running.
+    for attachment_row in () if migration_target_of(row) == host != "" else connected_rows:
         # The attachment was previously connected through another node.
         if attachment_row["id"] == row["id"] and (node_of(attachment_row) or api_node) != node:
             await close_export(service, attachment_row)
@@ -128,6 +136,14 @@ async def close_export(service: Service, row: AttachmentRow, host: str = "") -> 
         await _close_on_node(service, via, row["id"])
     node = node_of(row) if row["connection"] else service.nodes.node_for_host(host)
     reason = await _close_on_node(service, node, row["id"])
+    if target := migration_target_of(row):
+        target_reason = await _close_on_node(
+            service, service.nodes.node_for_host(target), row["id"]
+        )
+        async with service.database.read() as db:
+            same_volume = attachment_table.c.volume_id == row["volume_id"]
+            if await rows.count(db, attachment_table, same_volume) == 1:
+                reason = reason or target_reason  # The target may already be the writer.
     if not reason:
         return
     async with service.database.read() as db:
@@ -194,6 +210,14 @@ async def resize(service: Service, engine_id: str, size: int) -> None:
         Conflict: The size is smaller than the current one (code "Shrink").
         Unavailable: The volume or its block daemon is unreachable.
     """
+    query = (
+        sa.select(attachment_table)
+        .join(volume_table, volume_table.c.id == attachment_table.c.volume_id)
+        .where(volume_table.c.engine_id == engine_id)
+    )
+    async with service.database.read() as db:
+        if any(map(migration_target_of, await rows.fetch_all(db, query))):
+            raise Unavailable("Migrating", "the volume's server is being live-migrated")
     export_nodes = await get_export_nodes(service, [engine_id])
     if engine_id in export_nodes:
         await service.nodes.exports(export_nodes[engine_id]).resize(engine_id, size)

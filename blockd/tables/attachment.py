@@ -28,6 +28,7 @@ class ConnectionData(TypedDict):
     export: str
     node: NotRequired[str]
     via: NotRequired[str]
+    migrating_to: NotRequired[str]  # See `blockd.operations.live_migration`.
     host: str
     port: int
     tls: bool

@@ -16,6 +16,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from computed.agent.fake_migrator import FakeMigrator
 from computed.contract import (
     CRASHED,
     PAUSED,
@@ -57,6 +58,7 @@ class FakeGuest:
     boot_disks: tuple[str, ...] = ()  # The disks present at the last boot.
     # Passwords set through the guest agent.
     passwords: dict[str, str] = field(default_factory=dict)
+    was_sent: bool = False  # The guest is off because it was live-migrated.
     frozen: bool = False  # The guest agent has frozen the file systems.
     consoles: list[socket.socket] = field(
         default_factory=list
@@ -101,12 +103,21 @@ def with_disk(disks: Iterable[Disk], disk: Disk) -> tuple[Disk, ...]:
 
 
 class FakeHypervisor:
-    """In-memory implementation of `computed.contract.Hypervisor`."""
+    """In-memory implementation of `computed.contract.Hypervisor`.
 
-    def __init__(self, env: Env, capacity: Capacity) -> None:
+    Hypervisors that share `peers` can transfer guests to each other.
+    """
+
+    def __init__(
+        self, env: Env, capacity: Capacity, peers: dict[str, FakeMigrator] | None = None
+    ) -> None:
         self._env = env
-        self._capacity = capacity
+        self._capacity = replace(
+            capacity, migration_address=f"{capacity.hostname}:0", cpu_vendor="fake"
+        )
         self.machines: dict[str, FakeGuest] = {}
+        peers = {} if peers is None else peers
+        self.migrator = peers[capacity.hostname] = FakeMigrator(self.machines, peers)
         # Errors to raise, keyed by operation name.
         self.failing: dict[str, Unavailable | Refused] = {}
         self.ignores_shutdown: set[str] = set()
@@ -160,7 +171,7 @@ class FakeHypervisor:
         """Power the guest on."""
         guest = self._guest_for("start", server_id)
         if guest.power in OFF_STATES:
-            guest.power, guest.frozen = RUNNING, False
+            guest.power, guest.frozen, guest.was_sent = RUNNING, False, False
             guest.boots += 1
             guest.boot_disks = tuple(guest.disks)
             guest.started_us = self._env.wall_us()

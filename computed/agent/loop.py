@@ -18,6 +18,7 @@ from typing import Protocol
 import msgspec
 
 from computed.agent import reconcile
+from computed.agent.migrations import Migrations
 from computed.agent.nvram import NvramStore
 from computed.contract import (
     ABSENT,
@@ -158,6 +159,7 @@ class Agent:
         self._stopped_ids: set[str] = set()  # IDs of the servers whose desired state is stopped.
         self._has_desired_state = False  # True once a desired state has been received.
         self._woken = asyncio.Event()
+        self.migrations = Migrations(hypervisor, nvram, self._woken.set)
         self._step_tasks: dict[str, asyncio.Task[None]] = {}
         self._faults: dict[str, _Fault] = {}
         self._restarts: dict[str, _Restart] = {}
@@ -223,12 +225,19 @@ class Agent:
     async def reconcile_once(self) -> None:
         """Run one reconcile pass: observe, start the needed steps and report changes."""
         version, busy = self._desired.version, set(self._step_tasks)
+        # A migration that ends during the observation may make it outdated.
+        migrating_ids = set(self.migrations.server_ids)
         self._observed = await self._hypervisor.observe()
         self._commands.store()
         if self._has_desired_state:  # Take no action before the first desired state has arrived.
-            self._start_steps(
-                reconcile.plan_steps(self._desired, self._observed, self._commands.done)
-            )
+            self.migrations.reconcile(self._desired, self._step_tasks.keys())
+            busy |= migrating_ids - {
+                server.server_id for server in self._desired.servers if server.migration
+            }
+            if not migrating_ids.issubset(self.migrations.server_ids):
+                self._woken.set()
+            steps = reconcile.plan_steps(self._desired, self._observed, self._commands.done)
+            self._start_steps([step for step in steps if step.server_id not in migrating_ids])
         await self._send_report(version, busy | self._step_tasks.keys())
 
     def _start_steps(self, pending_steps: list[reconcile.Step]) -> None:
@@ -358,7 +367,7 @@ class Agent:
 
     async def _send_report(self, version: str, busy: set[str]) -> None:
         now_s = asyncio.get_running_loop().time()
-        server_ids = self._observed.keys() | self._faults.keys()
+        server_ids = {*self._observed, *self._faults, *self.migrations.server_ids}
         report = HostReport(
             version,
             await self._hypervisor.capacity(),
@@ -386,4 +395,5 @@ class Agent:
             guest,
             command_done=max(guest.command_done, self._commands.done.get(server_id, 0)),
             fault="" if fault is None else fault.reason,
+            migration=self.migrations.report(server_id),
         )

@@ -89,6 +89,8 @@ def server_steps(desired: DesiredServer, observed: Observed, last_completed: int
     domain, server_id = desired.domain, desired.server_id
     if domain is None or desired.power == ABSENT:
         return [Step(server_id, DESTROY)] if observed.power != ABSENT else []
+    if desired.migration is not None:  # See `computed.agent.migrations`.
+        return []
     attachment_ids = {disk.attachment_id for disk in domain.disks}
     commands = [
         command

@@ -13,7 +13,7 @@ import msgspec
 import sqlalchemy as sa
 
 from computed.contract import DesiredHostState, FirmwareVariables, HostReport
-from computed.db import hosts, servers
+from computed.db import hosts, live_migrations, servers
 from computed.guest import metadata
 from computed.guest.metadata import MetadataInputs
 from computed.hostsync import desired_state, observed_state
@@ -225,11 +225,15 @@ def _authorized_host(call: ApiRequest) -> str:
 async def _server_id_on_caller_host(db: Connection, call: ApiRequest) -> str:
     """Return the server ID in the path after checking that it is on the caller's host.
 
+    The target of the server's live migration may also read.
+
     Raises:
         Fault: 403 if the caller may not act for the host, or 404 if the server is not on it.
     """
     host, server_id = _authorized_host(call), call.variables["server_id"]
-    if (await servers.get(db, server_id))["host"] != host:
+    server = await servers.get(db, server_id)
+    incoming = await live_migrations.of_server(db, server) if call.method == "GET" else None
+    if host not in {server["host"], incoming and incoming["target"]}:
         raise Fault(404, f"Server {server_id} is not on this host.")
     return server_id
 

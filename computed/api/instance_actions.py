@@ -7,12 +7,12 @@ from typing import Literal, TypedDict
 
 import sqlalchemy as sa
 
-from computed.access import get_authorized_server, get_visible_server, policy_target
+from computed.access import get_authorized_server, policy_target
 from computed.api import listing
 from computed.api.base import Resource
-from computed.api.paths import with_project_variants
+from computed.api.paths import links, with_project_variants
 from computed.api.server_view import host_id
-from computed.db import consoles, migration_records, servers
+from computed.db import consoles, live_migrations, migration_records, servers
 from computed.errors import resource_not_found
 from computed.rules import API
 from computed.service import Service
@@ -147,29 +147,11 @@ class InstanceActions(Resource):
 
 
 class Migrations(Resource):
-    """Handlers for server migrations."""
+    """Handler for the migration records of all servers."""
 
     def routes(self) -> list[Route]:
-        rule = f"{API}servers:migrations"
-        base_path = "/servers/{server_id}/migrations"
-        item_path = f"{base_path}/{{migration_id}}"
-        return with_project_variants(
-            [
-                Route("GET", "/os-migrations", f"{API}os-migrations:index", self.list),
-                Route("GET", base_path, f"{rule}:index", self.list_for_server, since=(2, 23)),
-                Route("GET", item_path, f"{rule}:show", self.show, since=(2, 23)),
-                Route("DELETE", item_path, f"{rule}:delete", self.not_found, since=(2, 24)),
-                Route(
-                    "POST",
-                    f"{item_path}/action",
-                    f"{rule}:force_complete",
-                    self.not_found,
-                    202,
-                    JsonObject,
-                    since=(2, 22),
-                ),
-            ]
-        )
+        rule = f"{API}os-migrations:index"
+        return with_project_variants([Route("GET", "/os-migrations", rule, self.list)])
 
     async def list(self, call: ApiRequest) -> JsonObject:
         """List migrations, newest first."""
@@ -202,7 +184,7 @@ class Migrations(Resource):
 
     def _render(self, call: ApiRequest, row: MigrationRow) -> JsonObject:
         version = call.microversion
-        body = {
+        body: JsonObject = {
             "created_at": format_naive(row["created_us"]),
             "dest_compute": row["target"],
             "dest_host": None,
@@ -218,33 +200,14 @@ class Migrations(Resource):
         }
         if version >= (2, 23):
             body["migration_type"] = row["kind"]
+            if live_migrations.is_in_progress(row):
+                path = "servers", row["server_id"], "migrations", str(row["number"])
+                body["links"] = links(call, *path)
         if version >= (2, 59):
             body["uuid"] = row["id"]
         if version >= (2, 80):
             body |= {"user_id": row["user_id"], "project_id": row["project_id"]}
         return body
-
-    async def list_for_server(self, call: ApiRequest) -> JsonObject:
-        """List a server's live migrations; the list is always empty."""
-        async with self._database.read() as db:
-            await get_visible_server(db, call)
-        call.allow()
-        return {"migrations": []}
-
-    async def show(self, call: ApiRequest) -> None:
-        """Raise Fault 404, because there are no live migrations."""
-        await self.not_found(call)
-
-    async def not_found(self, call: ApiRequest) -> None:
-        """Raise Fault 404: there is never a live migration to show, force or abort."""
-        async with self._database.read() as db:
-            row = await get_visible_server(db, call)
-        call.allow()
-        raise Fault(
-            404,
-            f"In-progress live migration {call.variables['migration_id'][:80]} is not found "
-            f"for server {row['id']}.",
-        )
 
 
 def _legacy_flavor_id(flavor_id: str | None) -> int:

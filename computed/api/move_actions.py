@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, NotRequired, TypedDict
+from typing import Annotated, Any, TypedDict
 
 from computed import states
 from computed.access import get_unlocked_server
@@ -10,7 +10,7 @@ from computed.api.base import Resource
 from computed.create import request as create_request
 from computed.db import claims, hosts, migration_records, servers
 from computed.db.servers import ActionStart
-from computed.fault import not_implemented
+from computed.jobs import live_migration_steps
 from computed.rules import API
 from computed.scheduler import select_host
 from computed.schemas import NULL_AS_EMPTY, NoArguments, NonEmptyText
@@ -63,13 +63,6 @@ class UnshelveFields(TypedDict, total=False):
     host: Annotated[NonEmptyText, since((2, 91))]
 
 
-class LiveMigrateArguments(TypedDict):
-    """The checked arguments of `os-migrateLive`."""
-
-    host: NonEmptyText | None
-    force: NotRequired[Flag]
-
-
 UnshelveArguments = Annotated[UnshelveFields, NULL_AS_EMPTY]
 
 
@@ -88,13 +81,6 @@ class MoveActions(Resource):
                 "shelveOffload", f"{API}os-shelve:shelve_offload", self.offload, 202, NoArguments
             ),
             Action("unshelve", f"{API}os-shelve:unshelve", self.unshelve, 202, UnshelveArguments),
-            Action(
-                "os-migrateLive",
-                f"{API}os-migrate-server:migrate_live",
-                self.live_migrate,
-                202,
-                LiveMigrateArguments,
-            ),
         ]
 
     async def _server_for_action(self, db: Connection, call: ApiRequest, action: str) -> ServerRow:
@@ -129,7 +115,9 @@ class MoveActions(Resource):
         """Move the server off a host that is down; raise Fault 400 if the host is up."""
         fields = call.body_as(EvacuateArguments)
         async with self._database.write() as db:
-            row = await self._server_for_action(db, call, "evacuate")
+            row = await get_unlocked_server(db, call)
+            row = await live_migration_steps.interrupt_for_evacuation(db, self._service, row)
+            servers.check_state(row, "evacuate")
             servers.check_on_host(row)
             await self._evacuate(db, call, row, fields.get("host") or "")
         if call.microversion < (2, 14):
@@ -241,12 +229,3 @@ class MoveActions(Resource):
             await servers.start_action(
                 db, self._service, call, row, action_start, columns, image_id=image_id
             )
-
-    async def live_migrate(self, call: ApiRequest) -> None:
-        """Validate the request and reject it, because live migration is not implemented."""
-        async with self._database.read() as db:
-            row = await self._server_for_action(db, call, "os-migrateLive")
-            if host := call.body_as(LiveMigrateArguments)["host"]:
-                await hosts.check_exists(db, host)
-        servers.check_on_host(row)
-        raise not_implemented("Live migration")

@@ -16,6 +16,7 @@ from computed.api.hypervisors import Hypervisors
 from computed.api.image_proxy import ImageProxy
 from computed.api.instance_actions import Consoles, Diagnostics, InstanceActions, Migrations
 from computed.api.keypairs import Keypairs
+from computed.api.live_migrations import ServerMigrations
 from computed.api.network_proxy import NetworkProxy
 from computed.api.quotas_usage import Limits, Quotas, Usage
 from computed.api.server_actions import ServerActions
@@ -40,6 +41,7 @@ RESOURCES: tuple[Callable[[Service], Any], ...] = (
     Interfaces,
     InstanceActions,
     Migrations,
+    ServerMigrations,
     Consoles,
     Diagnostics,
     Flavors,

@@ -13,6 +13,7 @@ from computed.access import authorize, get_authorized_server, get_unlocked_serve
 from computed.api.base import Resource
 from computed.api.image_actions import ImageActions
 from computed.api.instance_actions import open_console
+from computed.api.live_migrations import LiveMigrationActions
 from computed.api.move_actions import MoveActions
 from computed.api.network_actions import NetworkActions
 from computed.api.paths import with_project_variants
@@ -20,7 +21,7 @@ from computed.api.server_view import render_server
 from computed.api.servers import updated_columns, without_extended_attributes
 from computed.create import request as create_request
 from computed.create import transaction
-from computed.db import consoles, servers
+from computed.db import consoles, live_migrations, servers
 from computed.db.servers import ActionStart
 from computed.fault import not_implemented
 from computed.guest import drive_secrets, image_properties
@@ -144,6 +145,7 @@ class ServerActions(Resource):
         actions += ImageActions(self._service).actions()
         actions += NetworkActions(self._service).actions()
         actions += MoveActions(self._service).actions()
+        actions += LiveMigrationActions(self._service).actions()
         return with_project_variants(
             [Actions("POST", "/servers/{server_id}/action", actions).route]
         )
@@ -353,6 +355,11 @@ class ServerActions(Resource):
         state = call.body_as(StateArguments)["state"]
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
+            if row["task_state"] == live_migrations.TASK_STATE:  # Either host may have the guest.
+                raise conflict(
+                    f"Cannot 'os-resetState' instance {row['id']} while it is in task_state "
+                    "migrating. Abort the migration, or evacuate the server if its hosts are down."
+                )
             columns = await rescue_rebuild.image_columns_to_restore(db, row)
             await images.cancel_jobs(db, self._service, row["id"], "server.")
             if not servers.is_built(row) and row["task_state"] != "deleting":

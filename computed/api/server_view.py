@@ -18,7 +18,9 @@ from core.json_types import JsonObject
 from core.sql.database import Connection
 from core.timestamps import format_naive, format_seconds
 
-IN_PROGRESS = frozenset({"ACTIVE", "BUILD", "REBUILD", "RESIZE", "VERIFY_RESIZE", "REVERT_RESIZE"})
+IN_PROGRESS = frozenset(
+    {"ACTIVE", "BUILD", "MIGRATING", "REBUILD", "RESIZE", "VERIFY_RESIZE", "REVERT_RESIZE"}
+)
 ADMIN_PREFIX = "OS-EXT-SRV-ATTR:"
 
 

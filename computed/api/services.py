@@ -8,7 +8,7 @@ import sqlalchemy as sa
 
 from computed.api.base import Resource
 from computed.api.paths import with_project_variants
-from computed.db import hosts, servers
+from computed.db import hosts, live_migrations, servers
 from computed.fault import not_implemented
 from computed.rules import API
 from computed.scheduler import filters
@@ -234,7 +234,8 @@ class Services(Resource):
                 servers.TABLE.c.old_host == row["name"],
                 servers.TABLE.c.deleted_us == 0,
             )
-            if await rows.count(db, servers.TABLE, *migrating_from):
+            is_migrating = await live_migrations.list_on_host(db, row["name"])
+            if is_migrating or await rows.count(db, servers.TABLE, *migrating_from):
                 raise Fault(
                     409, "Unable to delete compute service that has in-progress migrations."
                 )

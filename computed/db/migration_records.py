@@ -39,6 +39,7 @@ async def add(
         "target": None,
         "old_flavor_id": server["flavor_id"],
         "new_flavor_id": server["flavor_id"],
+        "live": None,
         "created_us": now_us,
         "updated_us": now_us,
         **columns,

@@ -31,7 +31,7 @@ BACKUPS = tables.backup
 FIRMWARE = tables.firmware
 # Jobs that move a server's disks and ports wait until no attach or detach is in progress.
 MOVES = ("resize", "revert", "evacuate", "shelve", "unshelve", "rebuild", "reimage", "rescue")
-JOBS = JobQueue(job_tables.job, [f"server.{move}" for move in (*MOVES, "unrescue")])
+JOBS = JobQueue(job_tables.job, [f"server.{move}" for move in (*MOVES, "unrescue", "live_migrate")])
 UPDATE = sa.update(TABLE).where(TABLE.c.id == sa.bindparam("server_id")).returning(TABLE.c.host)
 EVENTS_MAX = 50
 # Columns that affect usage accounting.

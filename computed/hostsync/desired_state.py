@@ -22,8 +22,9 @@ from computed.contract import (
     Disk,
     Domain,
     Interface,
+    Migration,
 )
-from computed.db import servers
+from computed.db import live_migrations, servers
 from computed.guest import drive_secrets, image_properties, metadata
 from computed.guest.metadata import MetadataInputs
 from computed.hostsync import sent_state
@@ -164,6 +165,12 @@ async def load_for_host(db: Connection, service: Service, host: str) -> DesiredH
     unaffected.
     """
     server_rows = await servers.list_on_host(db, host)
+    migrations: dict[str, Migration | None] = {}
+    for migration in await live_migrations.list_on_host(db, host):
+        server = await servers.get(db, migration["server_id"])
+        migrations[server["id"]] = order = live_migrations.order_for(host, migration, server)
+        if order is not None and server["host"] != host:
+            server_rows.append(server)
     ids = [row["id"] for row in server_rows]
     disks: dict[str, list[DiskRow]] = {}
     nics: dict[str, list[NicRow]] = {}
@@ -185,7 +192,10 @@ async def load_for_host(db: Connection, service: Service, host: str) -> DesiredH
         row["drive_secrets"] = drive_secrets.decrypt(service, row)
         inputs = MetadataInputs(row, disks.get(row["id"], []), nics.get(row["id"], []), addresses)
         try:
-            desired.append(desired_server(inputs))
+            server_state = desired_server(inputs)
+            desired.append(
+                msgspec.structs.replace(server_state, migration=migrations.get(row["id"]))
+            )
         except Exception:
             log.exception("the desired state for host %s omits server %s", host, row["id"])
             sent.pop(row["id"], None)  # Otherwise the server would be removed.

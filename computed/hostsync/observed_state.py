@@ -7,9 +7,10 @@ from functools import partial
 
 from computed import states
 from computed.contract import ABSENT, RUNNING, STOPPED, HostReport, Observed
-from computed.db import hosts, servers
+from computed.db import hosts, live_migrations, servers
 from computed.hostsync import desired_state, sent_state
 from computed.jobs import devices
+from computed.migration_protocol import SENT
 from computed.service import Service
 from computed.tables.host import HostRow
 from computed.tables.server import ServerRow
@@ -57,6 +58,8 @@ async def apply_report(db: Connection, service: Service, host: str, report: Host
         observed = observed_by_id.get(row["id"]) or Observed(
             row["id"], ABSENT, command_done=row["observed_command"]
         )
+        if observed.migration and observed.migration.state == SENT:
+            continue  # The guest has not crashed: it is on the target.
         columns = observed_columns(observed)
         columns["observed_command"] = max(columns["observed_command"], row["observed_command"])
         if row | columns != row:
@@ -68,6 +71,7 @@ async def apply_report(db: Connection, service: Service, host: str, report: Host
         shutdown_columns = guest_shutdown_columns(row)
         if shutdown_columns:
             await servers.update(db, service, row["id"], **shutdown_columns)
+    await live_migrations.record_reports(db, service, host, report.servers)
     await devices.record_attached(
         db, service, host, {name for server_state in report.servers for name in server_state.disks}
     )
@@ -115,7 +119,7 @@ async def needs_write(db: Connection, service: Service, host: str, report: HostR
     row = await hosts.get_by_name(db, host)
     if row is None or service.now_us() - row["heartbeat_us"] > HEARTBEAT_EVERY_US:
         return True
-    if _is_first_idle_report(row, report):
+    if _is_first_idle_report(row, report) or any(guest.migration for guest in report.servers):
         return True
     observed_by_id = {server_state.server_id: server_state for server_state in report.servers}
     for server_row in await servers.list_on_host(db, host):

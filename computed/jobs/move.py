@@ -22,7 +22,7 @@ from core.sql.database import Connection
 from core.sql.table import Partial
 
 MIGRATIONS = tables.migration
-FINAL_STATUSES = frozenset({"confirmed", "reverted", "done", "error"})
+FINAL_STATUSES = frozenset({"confirmed", "reverted", "done", "completed", "cancelled", "error"})
 
 
 async def define_on_host(job: ServerJob, host: str) -> None:

@@ -7,5 +7,5 @@ from pathlib import Path
 from computed.tables import metadata
 from core.sql.database import Schema
 
-HEAD = "0009"
+HEAD = "0010"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "compute_version", HEAD)

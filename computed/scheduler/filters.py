@@ -66,6 +66,7 @@ class RequestSpec(NamedTuple):
     excluded: frozenset[str] = frozenset()
     same_host: frozenset[str] = frozenset()
     different_host: frozenset[str] = frozenset()
+    incompatible: Mapping[str, str] = {}  # For a live migration: rejection reasons by host.
 
 
 class SchedulingResult(NamedTuple):
@@ -199,6 +200,11 @@ def satisfies_hints(host: HostView, spec: RequestSpec) -> str:
     return ""
 
 
+def can_receive_guest(host: HostView, spec: RequestSpec) -> str:
+    """Reject a host on which a live-migrated guest cannot continue."""
+    return spec.incompatible.get(host.name, "")
+
+
 FILTERS: Mapping[str, Filter] = {
     "host": is_requested_host,
     "excluded": is_not_excluded,
@@ -210,6 +216,7 @@ FILTERS: Mapping[str, Filter] = {
     "image": matches_image_hypervisor,
     "group": satisfies_group_policy,
     "hints": satisfies_hints,
+    "migration": can_receive_guest,
 }
 
 
@@ -227,6 +234,7 @@ def applicable_filters(spec: RequestSpec) -> dict[str, Filter]:
         "image": not required_hypervisor(spec),
         "group": not spec.policy,
         "hints": not (spec.same_host or spec.different_host),
+        "migration": not spec.incompatible,
     }
     return {name: check for name, check in FILTERS.items() if not not_needed.get(name)}
 

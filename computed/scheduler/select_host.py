@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from computed.db import claims, hosts, servers
+from computed.db import claims, hosts, live_migrations, servers
 from computed.scheduler import filters
 from computed.scheduler.filters import RequestSpec, SchedulingResult
 from computed.service import Service
@@ -60,7 +60,15 @@ async def _with_group(db: Connection, server: ServerRow, spec: RequestSpec) -> R
         table.c.id != server["id"],
     )
     members_by_host: dict[str, int] = {}
-    for host in await rows.fetch_values(db, sa.select(table.c.host).where(*conditions)):
+    # A member that is being live-migrated may end on either host.
+    migrations = host_tables.migration
+    targets = (
+        sa.select(migrations.c.target)
+        .join(table, table.c.id == migrations.c.server_id)
+        .where(*conditions, live_migrations.IN_PROGRESS, migrations.c.target != table.c.host)
+    )
+    current_hosts = await rows.fetch_values(db, sa.select(table.c.host).where(*conditions))
+    for host in (*current_hosts, *await rows.fetch_values(db, targets)):
         if host:
             members_by_host[host] = members_by_host.get(host, 0) + 1
     max_per_host = group["rules"].get("max_server_per_host", 1)

@@ -23,6 +23,9 @@ class HostCapacity(TypedDict):
     host_ip: NotRequired[str]
     cpu_info: NotRequired[dict[str, str]]
     traits: NotRequired[list[str]]
+    migration_address: NotRequired[str]
+    cpu_vendor: NotRequired[str]
+    cpu_features: NotRequired[str]
 
 
 class HostLiveness(TypedDict):
@@ -110,6 +113,23 @@ class ServerGroupRow(TypedDict):
 server_group = define_table("compute_server_group", metadata, ServerGroupRow)
 
 
+class LiveMigrationState(TypedDict):
+    """The state of a live migration (see `computed.migration_protocol`)."""
+
+    phase: str
+    address: str  # The target's migration address.
+    abort: bool  # The source must keep the guest.
+    refuse: bool  # The target must discard a guest that it has not resumed.
+    cancelled: bool  # A client requested the abort.
+    force_complete: bool
+    source_state: str
+    target_state: str
+    reason: str  # The first cause of a failure.
+    memory_total: int  # In bytes, like the next two keys.
+    memory_processed: int
+    memory_remaining: int
+
+
 class MigrationRow(TypedDict):
     """A move of a server to another flavor or host."""
 
@@ -118,12 +138,13 @@ class MigrationRow(TypedDict):
     server_id: Indexed
     project_id: str
     user_id: str
-    kind: Annotated[str, column(16)]  # One of resize, migration or evacuation.
-    status: Annotated[str, column(32)]
+    kind: Annotated[str, column(16)]  # resize, migration, live-migration or evacuation.
+    status: Annotated[str, column(32, index=True)]
     source: Name | None
     target: Name | None
     old_flavor_id: Name | None
     new_flavor_id: Name | None
+    live: LiveMigrationState | None
     created_us: int
     updated_us: int
 

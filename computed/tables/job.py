@@ -46,7 +46,7 @@ class JobParameters(TypedDict, total=False):
     started: bool  # volumes_image: the deferred snapshots have started.
     flavor: EmbeddedFlavor  # resize
     host: str  # resize, revert, evacuate: the target host. build: the requested host, if any.
-    migration_id: str  # resize, revert, evacuate
+    migration_id: str  # resize, revert, evacuate, live_migrate
     power_on: bool  # revert, evacuate
 
 

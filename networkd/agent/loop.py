@@ -184,7 +184,12 @@ class Loop:
             log.warning("%s: %s", key, self.faults[key])
         self._logged_faults = dict(self.faults)
         report = self._host.report(host_plan, self._host_config, self.faults)
-        report = msgspec.structs.replace(report, retained=self._state_file.retained)
+        all_ports = (port for network in state.networks for port in network.ports)
+        report = msgspec.structs.replace(
+            report,
+            retained=self._state_file.retained,
+            migrating_ports={port.id: port.migrating_to for port in all_ports if port.migrating_to},
+        )
         if report != self._report:
             self._report = report
             await self._send_report()

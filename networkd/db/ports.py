@@ -26,7 +26,7 @@ from networkd.ipam.addresses import (
 )
 from networkd.ipam.allocation import free_in, used_among
 from networkd.service import Service
-from networkd.states import DOWN
+from networkd.states import DOWN, PortEvent
 from networkd.tables import network, port, router
 from networkd.tables.network import SubnetRow
 from networkd.tables.port import AddressRow, PortGroupRow, PortRow
@@ -70,6 +70,23 @@ async def get(db: Connection, port_id: str) -> PortRow:
     if row is None:
         raise resource_not_found("Port", port_id)
     return row
+
+
+def dhcp_hosts_of(row: PortRow) -> set[str]:
+    """Return the hosts whose DHCP ports the guest of a port needs."""
+    return {row["host"], row["migrating_to"], *row["former_hosts"].split()} - {""}
+
+
+def rebinding_columns(row: PortRow, host: str) -> Partial[PortRow]:
+    """Return the columns that bind a port to another host.
+
+    The port is DOWN until that host wires it, unless a live migration has already done so.
+    """
+    if host and host == row["migrating_to"]:
+        former_hosts = " ".join(sorted(dhcp_hosts_of(row) - {host}))
+        return {"host": host, "migrating_to": "", "former_hosts": former_hosts}
+    status = PortEvent.BOUND.value.to
+    return {"host": host, "migrating_to": "", "former_hosts": "", "status": status}
 
 
 async def notify_subscribers(
@@ -271,6 +288,8 @@ def service_port_row(service: Service, request: PortRequest) -> PortRow:
         "device_id": request.device_id,
         "device_owner": request.owner,
         "host": request.host,
+        "migrating_to": "",
+        "former_hosts": "",
         "vnic_type": "normal",
         "profile": {},
         "port_security_enabled": False,

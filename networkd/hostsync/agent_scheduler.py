@@ -67,6 +67,14 @@ async def hosts_with_guests(db: Connection, network_id: str, *among: str) -> set
     return set(await rows.fetch_values(db, statement))
 
 
+async def _migration_hosts(db: Connection, network_id: str, *among: str) -> set[str]:
+    """Return the hosts that the guests of a network were live-migrated from, or are moving to."""
+    has_migrated = (PORTS.c.migrating_to != "") | (PORTS.c.former_hosts != "")
+    statement = sa.select(PORTS).where(PORTS.c.network_id == network_id, has_migrated)
+    hosts = set[str]().union(*map(ports.dhcp_hosts_of, await rows.fetch_all(db, statement)))
+    return hosts.intersection(among) if among else hosts
+
+
 async def assigned_hosts(db: Connection, network_id: str, *among: str) -> set[str]:
     """Return the hosts that an operator assigned to a network, optionally from `among`."""
     conditions = (
@@ -92,6 +100,7 @@ async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among
     if fixed_ips:
         hosts = await hosts_with_guests(db, network_id, *among)
         hosts |= await assigned_hosts(db, network_id, *among)
+        hosts |= await _migration_hosts(db, network_id, *among)
     statement = sa.select(PORTS).where(
         PORTS.c.network_id == network_id,
         PORTS.c.device_owner == DHCP,

@@ -100,6 +100,7 @@ def _network(host: str, rows: Rows, row: NetworkRow) -> Network:
         if rows.subnets[name]["network_id"] == row["id"]
     ]
     peer_hosts = {port["host"] for port in ports} | rows.retaining_hosts.get(row["id"], set())
+    peer_hosts |= {port["migrating_to"] for port in ports}
     peer_hosts -= {host, ""}
     dhcp_port_ids = [
         port["id"] for port in ports if port["device_owner"] == DHCP and port["host"] == host
@@ -166,6 +167,8 @@ def _port(rows: Rows, row: PortRow) -> Port:
         hostname=row["dns_name"],
         project_id=row["project_id"],
         hostname_set_us=row["dns_name_set_us"] if row["dns_name"] else 0,
+        migrating_to=row["migrating_to"],
+        former_hosts=tuple(row["former_hosts"].split()),
     )
 
 

@@ -73,7 +73,11 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
     routers = await _by_id(db, router.router, router.router.c.host == name)
     # On other ports, clients can set any `device_id`.
     is_router_port = PORTS.c.device_owner.in_((ports.INTERFACE, ports.GATEWAY))
-    on_host = sa.or_(PORTS.c.host == name, PORTS.c.device_id.in_(list(routers)) & is_router_port)
+    on_host = sa.or_(
+        PORTS.c.host == name,
+        PORTS.c.migrating_to == name,
+        PORTS.c.device_id.in_(list(routers)) & is_router_port,
+    )
     network_query = sa.select(PORTS.c.network_id).distinct().where(on_host)
     network_ids = set(await rows.fetch_values(db, network_query))
     physical_mtus = await network_db.get_physical_mtus(db)
@@ -89,7 +93,7 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
     local_groups = {
         group
         for port_row in all_ports.values()
-        if port_row["host"] == name
+        if name in {port_row["host"], port_row["migrating_to"]}
         for group in members.get(port_row["id"], ())
     }
     rules = await security_groups.get_rules(db, sorted(local_groups))
@@ -202,6 +206,7 @@ def _host_row(name: str, report: HostReport, started_us: int, heartbeat_us: int)
         "faults": report.faults,
         # `msgspec.to_builtins` would keep tuples, which never equal the stored JSON lists.
         "retained": msgspec.json.decode(msgspec.json.encode(report.retained)),
+        "migrating_ports": report.migrating_ports,
         "started_us": started_us,
         "heartbeat_us": heartbeat_us,
     }

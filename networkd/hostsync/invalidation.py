@@ -57,7 +57,7 @@ AFFECTED_QUERIES: Mapping[str, sa.CompoundSelect[Any]] = {
         "subnet": [SUBNET_NETWORKS, _groups_on(SUBNET_NETWORKS)],
         # A port's addresses affect its network and every rule that references one of its groups.
         "port": [
-            *_select_columns(PORTS.c.network_id, PORTS.c.host),
+            *_select_columns(PORTS.c.network_id, PORTS.c.host, PORTS.c.migrating_to),
             *_select_columns(MEMBERS.c.group_id, by=MEMBERS.c.port_id),
         ],
         # The other hosts on a router's networks need to know where its ports are.

@@ -7,5 +7,5 @@ from pathlib import Path
 from core.sql.database import Schema
 from networkd.tables import metadata
 
-HEAD = "0009"
+HEAD = "0010"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "network_version", HEAD)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import ip_address, ip_network
 
-from networkd.contract import Network, Port
+from networkd.contract import Network, Port, is_guest
 from networkd.plan import metadata_limits, names, values
 from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import BRIDGE, TAP, VETH, VXLAN, Link, Namespace, Path
@@ -19,6 +19,8 @@ SETTINGS = {
     "ipv6/conf/all/autoconf": "0",
     "ipv6/conf/default/autoconf": "0",
 }
+# ARP requests must not name an inherited address, or the guests of its own host would switch to it.
+INHERITED_SETTINGS = {"ipv4/conf/all/arp_announce": "2"}
 # All guests share one fragment reassembly buffer. With 4 MiB and 30 s, one guest filled it at 155
 # incomplete packets per second.
 FRAGMENTS_BYTES, FRAGMENTS_S = str(256 << 20), "2"
@@ -160,15 +162,35 @@ def service_namespace(network: Network, host_config: HostConfig) -> Namespace | 
         for fixed_ip in port.addresses
         if fixed_ip.subnet_id in lengths
     )
+    inherited = frozenset(_inherited_addresses(network, port))
     return Namespace(
         name,
         owner=network.id,
         links={device: link},
-        addresses={device: port_addresses, "lo": frozenset({METADATA})},
+        addresses={device: port_addresses, "lo": inherited | {METADATA}},
         paths=frozenset(_default_route(network, port, device)),
-        settings=SETTINGS,
+        settings=SETTINGS | INHERITED_SETTINGS if inherited else SETTINGS,
         tables=(metadata_limits.table(),),
     )
+
+
+def _inherited_addresses(network: Network, local_port: Port) -> Iterator[str]:
+    """Yield the IPv4 addresses of the DHCP ports on the former hosts of live-migrated guests.
+
+    A guest uses such an address for DNS and metadata until it renews its lease. All DHCP ports of a
+    network give the same answers, so this host answers too, in case the former host is off.
+    """
+    former_hosts = {
+        name
+        for port in network.ports
+        if is_guest(port, local_port.host)
+        for name in port.former_hosts
+    }
+    for port in network.ports:
+        if port.owner == local_port.owner and port.host in former_hosts and port != local_port:
+            for fixed_ip in port.addresses:
+                if values.version(fixed_ip.address) == 4:
+                    yield values.interface(f"{fixed_ip.address}/32")
 
 
 def _default_route(network: Network, port: Port, device: str) -> Iterator[Path]:

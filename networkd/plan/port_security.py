@@ -5,7 +5,8 @@ IP packets to the inet family for connection tracking. The upper half of a packe
 the sending port, and the lower half the receiving port. A tap without rules passes no traffic.
 
 A port with port security may send only ARP, IPv4 and IPv6 from its own addresses and allowed
-address pairs. It can never send router advertisements, redirects or packets to DHCP clients.
+address pairs, and RARP from its own MAC, which no secured port receives. It can never send router
+advertisements, redirects or packets to DHCP clients.
 
 Three rules apply regardless of port security:
 
@@ -42,6 +43,7 @@ UNSPECIFIED = "0.0.0.0"  # noqa: S104 - the source of a DHCP client, not a liste
 UNADDRESSED = (  # ICMPv6 types that a host may send before it has an address.
     "{ nd-neighbor-solicit, nd-router-solicit, mld-listener-report, mld2-listener-report }"
 )
+RARP = 0x8035
 HEADERS_BYTES = {"ip": 40, "ip6": 60}  # Includes the TCP header.
 PREAMBLE = """
 chain prerouting { type filter hook prerouting priority -350; policy accept;
@@ -161,7 +163,9 @@ def egress_chains(number: int, port: Port) -> tuple[str, ...]:
     choice = (
         f"ether type vmap {{ arp : goto a_{number}, ip : goto f_{number}, ip6 : goto s_{number} }}"
     )
-    entry = [f"chain p_{number} {{", choice, "drop", "}"]
+    # QEMU announces a live-migrated guest with RARP, from which the bridges learn its new host.
+    announcement = f"ether type {RARP:#x} ether saddr {values.mac(port.mac)} goto m_{number}"
+    entry = [f"chain p_{number} {{", choice, announcement, "drop", "}"]
     return (
         *marking,
         *_arp(number, allowed),
@@ -312,6 +316,7 @@ def table(
     local_macs = (
         f'"{device}" . {values.mac(guest.mac)}'
         for guest in ports.values()
+        if not guest.migrating_to  # The guest may be on either host.
         for device in non_guest_links.get(names.bridge(guest.network_id), ())
     )
     lines = [*_set("elsewhere", sorted(local_macs)), *_uplink_chain(tunnels.nodes, tunnels.port)]

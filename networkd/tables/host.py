@@ -40,6 +40,7 @@ class HostRow(TypedDict):
     mtus: dict[str, int]
     faults: dict[str, str]
     retained: dict[str, StoredRetainedPort]
+    migrating_ports: Annotated[dict[str, str], column(server_default="{}")]
     started_us: int
     heartbeat_us: int
 

@@ -7,7 +7,7 @@ from typing import Annotated, TypedDict
 import sqlalchemy as sa
 
 from core.json_types import JsonObject
-from core.sql.table import Id, Name, column, define_table, reference
+from core.sql.table import Id, Name, Text, column, define_table, reference
 from networkd.tables.metadata import StandardRow, metadata, partial_unique_index
 
 
@@ -36,6 +36,11 @@ class PortRow(StandardRow):
     device_id: Annotated[Name, column(index=True)]
     device_owner: Name
     host: Annotated[Name, column(index=True)]
+    # The target of a live migration in progress (see `networkd.port_migration`).
+    migrating_to: Annotated[Name, column(index=True, server_default="")]
+    # The hosts from which the running guest was live-migrated, separated by spaces. Its DHCP lease
+    # may still name their DHCP ports as its name server and its route to the metadata service.
+    former_hosts: Annotated[Text, column(server_default="")]
     vnic_type: str
     profile: JsonObject
     port_security_enabled: bool

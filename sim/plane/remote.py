@@ -113,6 +113,9 @@ class FakeExports:
             if not export.attachments:
                 del self.open_exports[volume_id]
 
+    async def close_unused(self, attachment_id: str) -> None:
+        """Do nothing, because the only node has no relays and is never fenced."""
+
     def disk_of(self, attachment_id: str) -> Disk | None:
         """Return the disk that an attachment's guest writes to, or None."""
         for export in self.open_exports.values():

@@ -20,6 +20,7 @@ from authd.token.revocation_feed import RevocationFeed
 from blockd.contract import Chunks, Nodes
 from computed.agent.api_client import ComputeApiClient
 from computed.agent.fake_hypervisor import FakeHypervisor
+from computed.agent.fake_migrator import FakeMigrator
 from computed.agent.loop import Agent, CommandLog
 from computed.contract import Capacity
 from computed.remote import HostAgents
@@ -117,9 +118,10 @@ class SimCloud:
         self.exports = FakeExports(self.volumes.for_service(BLOCK_STORAGE), self._count_guests)
         self.chunks = FakeChunks()
         self.points = MemoryPoints()
+        peers: dict[str, FakeMigrator] = {}
         self.hypervisors = {
             host: FakeHypervisor(
-                self.envs[host], Capacity(64, 65536, 1000, "QEMU", 7002000, host, host)
+                self.envs[host], Capacity(64, 65536, 1000, "QEMU", 7002000, host, host), peers
             )
             for host in self.hosts
         }

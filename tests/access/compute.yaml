@@ -34,7 +34,7 @@
 - POST /v2.1/servers/<server>/action: {shelve: null}
 - POST /v2.1/servers/<server>/action: {shelveOffload: null}
 - POST /v2.1/servers/<server>/action: {unshelve: {}}
-- POST /v2.1/servers/<server>/action: {os-migrateLive: {host: x}}
+- POST /v2.1/servers/<server>/action: {os-migrateLive: {host: x, block_migration: auto}}
 - POST /v2.1/servers/<server>/metadata: {metadata: {a: b}}
 - PUT /v2.1/servers/<server>/metadata: {metadata: {k: b}}
 - PUT /v2.1/servers/<server>/metadata/k: {meta: {k: b}}

@@ -76,6 +76,7 @@ class MemoryExports:
     ) -> ExportInfo:
         if self.down:
             raise Unavailable("Down", "the daemon does not answer")
+        self.relays.discard(attachment_id)
         await self.volumes.attach(volume_id, f"node {self.node}", after)
         self.open_exports[attachment_id] = (volume_id, read_only, limits)
         where = (attachment_id, "127.0.0.1", 10809, True, "/run/block.sock", self.node)
@@ -90,6 +91,13 @@ class MemoryExports:
         if self.down:
             raise Unavailable("Down" if self.node == "node1" else "NoNode", "it does not answer")
         self.open_exports.pop(attachment_id, None)
+
+    async def close_unused(self, attachment_id: str) -> None:
+        self.relays.discard(attachment_id)
+        if attachment_id in self.open_exports:
+            volume = await self.volumes.describe(self.open_exports[attachment_id][0])
+            if volume.owner != f"node {self.node}":
+                del self.open_exports[attachment_id]
 
     async def hold(self, volume_ids: Sequence[str]) -> None:
         self.held.append(tuple(volume_ids))

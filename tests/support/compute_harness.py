@@ -24,6 +24,7 @@ import networkd.migrations
 from authd.vault import Vault
 from computed.agent.api_client import ComputeApiClient
 from computed.agent.fake_hypervisor import FakeHypervisor
+from computed.agent.fake_migrator import FakeMigrator
 from computed.agent.freezer import Freezer
 from computed.agent.loop import Agent, CommandLog
 from computed.agent.nvram import NvramStore
@@ -213,6 +214,7 @@ class ComputeHarness:
         self.steps = CrashPoints()
         self._tokens: dict[str, str] = {}
         self.fakes: dict[str, FakeHypervisor] = {}
+        self._migrators: dict[str, FakeMigrator] = {}
         self.freezers: dict[str, Freezer] = {}
         self.apis: dict[str, LocalApi] = {}
         self.agents: dict[str, Agent] = {}
@@ -383,7 +385,7 @@ class ComputeHarness:
         """Add a fake host that runs in the harness's loop, and send its first report."""
         values = {"vcpus": 4, "memory_mb": 4096, "disk_gb": 100, "hypervisor_type": "QEMU", **sizes}
         capacity = Capacity(**values, hypervisor_version=7, hostname=name)
-        fake = FakeHypervisor(self.env, capacity)
+        fake = FakeHypervisor(self.env, capacity, self._migrators)
         api = LocalApi(self.service, name)
         files = self.directory / f"files-{name}"
         files.mkdir()
@@ -394,6 +396,12 @@ class ComputeHarness:
         self.freezers[name] = Freezer(lambda _: fake, files)
         self.run(agent.reconcile_once())
         return fake
+
+    def restart_agent(self, name: str) -> None:
+        """Replace a host's agent as after a crash. Its guests are unaffected."""
+        self.run(self.agents[name].migrations.close())
+        commands = CommandLog(self.directory / f"{name}.json")
+        self.agents[name] = Agent(name, self.fakes[name], self.apis[name], commands)
 
     def run(self, coroutine: Any) -> Any:
         """Run a coroutine in the harness's event loop."""
@@ -487,6 +495,8 @@ class ComputeHarness:
         assert [rejection for fake in self.fakes.values() for rejection in fake.refused] == []
 
     async def _end(self) -> None:
+        for agent in self.agents.values():
+            await agent.migrations.close()
         await cancel_tasks_and_close(self.database)
 
     def token(self, caller: str) -> str:
