@@ -15,12 +15,17 @@ T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 # Values for the `sa.bindparam` placeholders of a statement, or the columns of an INSERT or UPDATE.
 Parameters = Mapping[str, object]
+DATABASE_AWAY = "DatabaseAway"  # The code of `database_unavailable`.
 
 
 def database_unavailable() -> Unavailable:
     """Return the error for a database that may work again later."""
     message = "The database is temporarily unavailable. Please try again later."
-    return Unavailable("DatabaseAway", message)
+    return Unavailable(DATABASE_AWAY, message)
+
+
+class ServerUnavailable(Exception):
+    """A backend has no working connection. `Database` reports this as `database_unavailable`."""
 
 
 class Result(Generic[*Ts]):
@@ -101,6 +106,10 @@ class Backend(Protocol):
     """A pool of connections to one database. `Database` documents the three transactions."""
 
     def read(self) -> AbstractAsyncContextManager[Connection]: ...
+
+    async def wait_for_recovery(self) -> None:
+        """Wait briefly if writes have been failing, before the caller queues for the write lock."""
+        ...
 
     def write(self) -> AbstractAsyncContextManager[Connection]: ...
 

@@ -25,7 +25,7 @@ from core.errors import Full
 from core.fair_lock import FairLock
 from core.observability.trace import Span
 from core.sql.clock import Clock
-from core.sql.connection import Backend, database_unavailable
+from core.sql.connection import Backend, ServerUnavailable, database_unavailable
 from core.sql.connection import Connection as Connection  # noqa: PLC0414
 from core.sql.outage import OutageTracker
 from core.sql.sqlite import Connect, SqliteBackend, SqliteConnection
@@ -171,7 +171,10 @@ class Database:
                 connected = True
                 yield connection
         except Exception as error:
-            if connected and not (isinstance(error, sa.exc.DBAPIError) and is_unavailable(error)):
+            is_outage = isinstance(error, ServerUnavailable) or (
+                isinstance(error, sa.exc.DBAPIError) and is_unavailable(error)
+            )
+            if connected and not is_outage:
                 raise
             log.warning("the database is unavailable: %r", getattr(error, "orig", error))
             if self._clock.is_set:
@@ -238,6 +241,7 @@ class Database:
         assert self._writer is None or self._writer.task is not asyncio.current_task(), (
             "a nested write transaction would deadlock"
         )
+        await self._backend.wait_for_recovery()
         async with (
             Span("write", "database"),
             self._writing,

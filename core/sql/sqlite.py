@@ -313,6 +313,9 @@ class SqliteBackend:
     def read(self) -> AbstractAsyncContextManager[Connection]:
         return self._transaction(write=False)
 
+    async def wait_for_recovery(self) -> None:
+        """Return at once, because each transaction tries the file again."""
+
     def write(self) -> AbstractAsyncContextManager[Connection]:
         return self._transaction(write=True)
 

@@ -194,23 +194,16 @@ def test_full_disk_raises_full(tmp_path: Path) -> None:
     asyncio.run(work())
 
 
-def test_terminated_connection_raises_unavailable_only_once(
-    postgres: PostgresServer,
-) -> None:
-    """After a server restart, a call on an old connection fails as retryable.
-
-    The next call gets a new connection.
-    """
+def test_connection_that_ended_in_the_pool_is_replaced(postgres: PostgresServer) -> None:
+    """After a server restart, the first call already gets a new connection."""
 
     async def work() -> None:
         url = postgres.new_database()
         database, operator = Database(url), Database(url)
         await execute(database, "SELECT 1")
         others = "datname = current_database() AND pid <> pg_backend_pid()"
-        terminate_sql = f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {others}"
-        await execute(operator, terminate_sql)
-        with pytest.raises(Unavailable):
-            await execute(database, "SELECT 1")
+        terminate_and_wait = "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity"
+        await execute(operator, f"{terminate_and_wait} WHERE {others}")
         await execute(database, "SELECT 1")
         await database.close()
         await operator.close()
