@@ -13,6 +13,7 @@ from authd.resource import projects
 from authd.resource.domains import DEFAULT
 from authd.service import Service
 from authd.token import tokens
+from authd.token.key_reserve import KeyReserve
 from authd.token.revocation_feed import Lookup
 from core.api.fault import Fault, unauthorized
 from core.auth import identity_wire as wire
@@ -25,6 +26,14 @@ class Lookups:
 
     def __init__(self, service: Service) -> None:
         self._service = service
+        # With SQLite, the database is available whenever this process is.
+        self._reserve = None if service.database.sqlite else KeyReserve(service)
+        self._projects: dict[str, wire.ProjectReply] = {}
+
+    async def preload_forever(self) -> None:
+        """Keep copies of the access keys and their projects for outages of a shared database."""
+        assert self._reserve is not None
+        await self._reserve.preload_forever(self._load_project)
 
     def handlers(self) -> dict[int, Lookup]:
         """Return the handlers by operation code."""
@@ -42,6 +51,8 @@ class Lookups:
         Return None if the key is not valid (see `get_key_holder`).
         """
         call = msgspec.msgpack.decode(head, type=wire.KeyCall)
+        if self._reserve is not None:
+            return await self._reserve.lookup(call.access_key, call.token)
         return await get_key_holder(self._service, call.access_key, call.token)
 
     async def access_rules(self, head: bytes) -> wire.RulesReply:
@@ -56,8 +67,20 @@ class Lookups:
 
         For a domain that acts as a project, the domain ID is the project ID.
         """
-        service = self._service
         project_id = msgspec.msgpack.decode(head, type=wire.ProjectCall).project_id
+        try:
+            return await self._read_project(project_id)
+        except Unavailable:
+            if project_id not in self._projects:
+                raise
+            return self._projects[project_id]
+
+    async def _load_project(self, project_id: str) -> None:
+        if project_id not in self._projects and (reply := await self._read_project(project_id)):
+            self._projects[project_id] = reply
+
+    async def _read_project(self, project_id: str) -> wire.ProjectReply | None:
+        service = self._service
         async with service.database.read() as db:
             row = await rows.by_id(db, projects.TABLE, project_id)
             number = await numbers.get_number(db, project_id)

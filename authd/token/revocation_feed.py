@@ -113,6 +113,9 @@ class RevocationFeed:
             wakeup = self._new_events
             async with self._service.database.read() as db:
                 new_events = await revocations.list_after(db, call.after)
+            # The follower trusts later lookups to reflect these events (`authd.token.key_reserve`).
+            if new_events and new_events[-1].number > self._service.revoked.last:
+                await revocations.load_new(self._service.database, self._service.revoked)
             remaining_s = deadline - loop.time()
             if new_events or remaining_s <= 0:
                 synced = len(new_events) < revocations.BATCH_SIZE

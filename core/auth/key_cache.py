@@ -7,6 +7,8 @@ because a lookup may read the old rows after the revoking transaction has read t
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import hashlib
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
@@ -20,6 +22,8 @@ KEYS_MAX = 10_000
 # After this, a cached key is refreshed if the identity service is reachable.
 KEY_FRESH_US = 300_000_000
 ABSENT_FRESH_US = 1_000_000
+# Requests wait this long for the refresh of a key that is only old, and then use the old copy.
+REFRESH_WAIT_S = 1.0
 
 # Takes an access key and its session token, which is "" for a long-term key. Returns None if the
 # key is not valid.
@@ -32,6 +36,8 @@ class _Entry:
     fetched_us: int
     last_event: int
     checked_count: int = -1  # The number of applied events at the last check that passed.
+    refresh: asyncio.Task[None] | None = None
+    wait_until_s: float = 0.0  # By the event loop's clock.
 
 
 class KeyCache:
@@ -58,24 +64,61 @@ class KeyCache:
         Raises:
             Unavailable: The lookup failed.
         """
-        name = access, hashlib.sha256(token.encode()).digest() if token else b""
+        name = _name_of(access, token)
         entry = self._entries.get(name)
         if entry is not None and self._is_fresh(entry):
             return entry.key
-        last_event = self._revoked.last
+        if allow_stale and entry is not None and self._is_unchanged(entry):
+            await self._wait_for_refresh(entry, access, token)
+            entry = self._entries.get(name)
+            if entry is not None and (self._is_fresh(entry) or self._is_unchanged(entry)):
+                return entry.key
         try:
-            key = await self._lookup(access, token)
+            return await self.refresh(access, token)
         except Unavailable:
             if not allow_stale or entry is None or entry.key is None:
                 raise
             if self._revoked.has_event_after(entry.last_event, _revoking_marks(entry.key)):
                 raise
             return entry.key
+
+    async def refresh(self, access: str, token: str) -> KeyReply | None:
+        """Look up a key and cache the result. Raises Unavailable."""
+        last_event = self._revoked.last
+        key = await self._lookup(access, token)
         if len(self._entries) >= KEYS_MAX:
-            self._entries.clear()
+            # Unknown keys go first, because any client can cause such entries.
+            valid = {name: entry for name, entry in self._entries.items() if entry.key is not None}
+            self._entries = valid if len(valid) < KEYS_MAX // 2 else {}
         if self._is_cacheable(key):
-            self._entries[name] = _Entry(key, self._now_us(), last_event)
+            self._entries[_name_of(access, token)] = _Entry(key, self._now_us(), last_event)
         return key
+
+    def unchanged(self, access: str, token: str) -> KeyReply | None:
+        """Return a cached key of any age, unless it has expired or an event affects it."""
+        entry = self._entries.get(_name_of(access, token))
+        return entry.key if entry is not None and self._is_unchanged(entry) else None
+
+    def needs_refresh(self, access: str, age_us_max: int) -> bool:
+        """Return True if a permanent key's entry is missing, too old or affected by an event."""
+        entry = self._entries.get((access, b""))
+        if entry is None or abs(self._now_us() - entry.fetched_us) > age_us_max:
+            return True
+        return entry.key is not None and not self._is_unchanged(entry)
+
+    async def _wait_for_refresh(self, entry: _Entry, access: str, token: str) -> None:
+        """Refresh an entry in the background, so that an outage delays its requests only once."""
+
+        async def refresh() -> None:
+            with contextlib.suppress(Unavailable):  # The next request tries again.
+                await self.refresh(access, token)
+
+        now_s = asyncio.get_running_loop().time()
+        if entry.refresh is None or entry.refresh.done():
+            entry.wait_until_s = now_s + REFRESH_WAIT_S if entry.refresh is None else now_s
+            entry.refresh = asyncio.create_task(refresh())
+        if now_s < entry.wait_until_s:
+            await asyncio.wait([entry.refresh], timeout=entry.wait_until_s - now_s)
 
     def peek(self, access: str) -> KeyReply | None:
         """Return a permanent key if `get` would return it without a lookup, otherwise None."""
@@ -83,12 +126,15 @@ class KeyCache:
         return entry.key if entry is not None and self._is_fresh(entry) else None
 
     def _is_fresh(self, entry: _Entry) -> bool:
-        key, fetched_us = entry.key, entry.fetched_us
-        now_us = self._now_us()
-        if key is None:
-            return abs(now_us - fetched_us) < ABSENT_FRESH_US
+        age_us = abs(self._now_us() - entry.fetched_us)
+        if entry.key is None:
+            return age_us < ABSENT_FRESH_US
+        return age_us < KEY_FRESH_US and self._is_unchanged(entry)
+
+    def _is_unchanged(self, entry: _Entry) -> bool:
+        key, now_us = entry.key, self._now_us()
         return (
-            abs(now_us - fetched_us) < KEY_FRESH_US
+            key is not None
             and now_us < key.identity.expires_us
             and (key.parent is None or now_us < key.parent.expires_us)
             and not self._is_outdated(entry, key)
@@ -101,6 +147,10 @@ class KeyCache:
                 return True
             entry.checked_count = count
         return False
+
+
+def _name_of(access: str, token: str) -> tuple[str, bytes]:
+    return access, hashlib.sha256(token.encode()).digest() if token else b""
 
 
 def _identities(key: KeyReply) -> tuple[Identity, ...]:

@@ -6,11 +6,13 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from authd import revocations
 from authd.accounts import members, numbers
+from authd.token.key_reserve import KeyReserve
 from authd.token.lookups import Lookups
 from authd.token.revocation_feed import RevocationFeed
 from core.auth.identity_client import IdentityLink
@@ -18,6 +20,7 @@ from core.auth.identity_wire import PrincipalName
 from core.auth.keyring import Keyring
 from core.auth.revocation import CREDENTIAL, USER
 from core.errors import Refused, Unavailable
+from core.sql.connection import database_unavailable
 from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness
 
 KEY = b"k" * 32
@@ -124,8 +127,10 @@ def test_tokens_and_cached_keys_work_while_identity_is_down(fresh: IdentityHarne
             feed.die()
             fresh.env.advance(400)  # The cached key is now due for a refresh.
             assert feed.link.verify(token).user_name == "demo"
-            cached = await asyncio.wait_for(feed.link.access_key(ROOT_ACCESS_KEY), 20)
+            cached = await asyncio.wait_for(feed.link.access_key(ROOT_ACCESS_KEY), 4)
             assert cached is not None
+            # Only the first requests wait for the refresh.
+            assert await asyncio.wait_for(feed.link.access_key(ROOT_ACCESS_KEY), 0.5) == cached
             assert cached.secret == "root-secret"
             await feed.revoke(USER, user_id)
             await feed.serve()
@@ -228,5 +233,26 @@ def test_link_requires_the_installation_key(fresh: IdentityHarness, tmp_path: Pa
             untrusted.start()
             assert not await untrusted.wait_synced(0.3)
             untrusted.close()
+
+    fresh.run(play())
+
+
+def test_preloaded_key_outlasts_the_database_until_it_is_revoked(
+    fresh: IdentityHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def play() -> None:
+        reserve = KeyReserve(fresh.authority)
+        await reserve.preload(mock.AsyncMock())
+        with monkeypatch.context() as patch:
+            patch.setattr(fresh.database, "read", mock.Mock(side_effect=database_unavailable()))
+            key = await reserve.lookup(ROOT_ACCESS_KEY, "")
+            assert key is not None
+            assert key.secret == "root-secret"
+            with pytest.raises(Unavailable):
+                await reserve.lookup("unknown", "")
+        await FeedHarness(fresh).revoke(CREDENTIAL, ROOT_ACCESS_KEY)
+        monkeypatch.setattr(fresh.database, "read", mock.Mock(side_effect=database_unavailable()))
+        with pytest.raises(Unavailable):
+            await reserve.lookup(ROOT_ACCESS_KEY, "")
 
     fresh.run(play())
