@@ -10,22 +10,32 @@ from collections.abc import AsyncIterator, Iterable
 
 import sqlalchemy as sa
 
+from apid.services import enabled_services
 from core.api.app import error_response
 from core.api.fault import Fault
 from core.api.server import ApiServer
 from core.env import Env
 from core.errors import Unavailable
+from core.http.message import RETRY_AFTER, with_retry_after
 from core.http.server import Request, Response
 from core.http.server_certificate import tls_context
 from core.installation import Config
 from core.runtime import daemon
+from core.sql import rows
 from core.sql.connection import database_unavailable
 from core.sql.database import Database
 from core.sql.outage import PROBE_INTERVAL_S
+from dashboard.request_context import PREFIX as CONSOLE
 
 log = logging.getLogger("ringstack.apid")
 
 PROBE_TIMEOUT_S = 5.0
+RECONNECT_S = 0.5
+# A failover ends all sessions, so the oldest one shows since when the server has been reachable.
+REACHABLE_SINCE_US = sa.text(
+    "SELECT (extract(epoch from min(backend_start)) * 1000000)::bigint FROM pg_stat_activity "
+    "WHERE datname = current_database() AND usename = current_user"
+)
 
 
 async def probe(database: Database) -> str | None:
@@ -61,17 +71,25 @@ async def wait_for_database(
     daemon.report_waiting(f"the database ({reason})")
     async with serving_unavailable(config, listener, database_unavailable().message):
         while await probe(database) is not None:  # noqa: ASYNC110 - there is no event to wait for
-            await asyncio.sleep(PROBE_INTERVAL_S)
+            await asyncio.sleep(RECONNECT_S)
 
 
 @contextlib.asynccontextmanager
 async def serving_unavailable(
     config: Config, listener: socket.socket | None, message: str
 ) -> AsyncIterator[None]:
-    """Respond to every API request with 503 and `message` during the block."""
+    """Respond to every request with 503 and `message` during the block, in its API's format."""
+    formats = {
+        api.prefix: api.conventions.format_error
+        for entry in enabled_services(config.without)
+        for api in entry.load().apis
+    }
 
-    async def respond(_request: Request) -> Response:
-        return error_response(Fault(503, message))
+    async def respond(request: Request) -> Response:
+        prefix = "/" + request.path[1:].partition("/")[0]
+        if prefix == CONSOLE:
+            return Response(503, [("Content-Type", "text/plain"), RETRY_AFTER], message.encode())
+        return with_retry_after(formats.get(prefix, error_response)(Fault(503, message)))
 
     server = ApiServer(respond, tls=tls_context(config))
     await server.listen(config.listen, config.api_port, listener=listener and listener.dup())
@@ -89,15 +107,23 @@ async def record_downtime(
     The period starts at the newest stored heartbeat of any host, because that is when an API
     process last worked. The period ends now.
 
+    With a shared database, other API processes may have stored the first heartbeats after an
+    outage already. The outage then lasted from the newest older heartbeat until the oldest session
+    of the database began.
+
     Raises:
         Unavailable: The database does not respond.
     """
     async with database.read() as db:
-        heartbeats = [
-            (await db.execute(sa.select(sa.func.max(column)))).scalar()
+        heartbeats_us = [
+            heartbeat_us
             for column in heartbeat_columns
+            for heartbeat_us in await rows.fetch_values(db, sa.select(column))
         ]
-    if newest_us := max((heartbeat_us or 0 for heartbeat_us in heartbeats), default=0):
+        since_us = 0 if database.sqlite else (await db.execute(REACHABLE_SINCE_US)).scalar_one()
+    if before_us := max((us for us in heartbeats_us if us < since_us), default=0):
+        database.outages.record(before_us, since_us)
+    if newest_us := max(heartbeats_us, default=0):
         database.outages.record(newest_us, database.now_us(env.wall_us()))
 
 

@@ -19,7 +19,7 @@ import msgspec
 from core.api.app import uuid_text
 from core.errors import NotFound, Refused, RingstackError
 from core.http.listener import SAFE_METHODS
-from core.http.message import BodyTruncated, Request, Response
+from core.http.message import BodyTruncated, Request, Response, with_retry_after
 from core.observability.audit import AUDIT, Operation, canonical_path
 from core.observability.request_scope import ACTOR, FAILED_ACTOR, LOGIN
 from dashboard import cookies, login, renewal
@@ -70,7 +70,7 @@ class Console:
         except BodyTruncated:
             raise
         except RingstackError as error:
-            response = await self._error_page(context, error)
+            response = with_retry_after(await self._error_page(context, error))
         except Exception:
             log.exception("%s %s failed (%s)", request.method, request.path, request_id)
             text = f"Internal console error. See the log for request {request_id}.\n".encode()

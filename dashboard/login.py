@@ -7,6 +7,7 @@ The token is stored in an HttpOnly cookie, not on the server. All ports of a hos
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote
 
@@ -30,8 +31,21 @@ async def validate_token(context: PageRequest, token: str) -> Session | None:
     if not token or not token.isascii():
         return None
     headers = {"x-auth-token": token, "x-subject-token": token}
-    reply = await context.call_api("GET", TOKENS, headers=headers)
+    reply = await _call_identity(context, "GET", TOKENS, headers=headers)
     return session_of(reply) if reply.status == 200 else None
+
+
+async def _call_identity(
+    context: PageRequest,
+    method: str,
+    target: str,
+    body: Any = None,
+    *,
+    headers: Mapping[str, str] | None = None,
+) -> Reply:
+    """Call the identity service. Raise Unavailable for an outage, which must end no session."""
+    reply = await context.call_api(method, target, body, headers=headers)
+    return raise_for_status("The identity service", reply) if reply.status >= 500 else reply
 
 
 def session_of(reply: Reply) -> Session:
@@ -80,8 +94,8 @@ async def log_in(context: PageRequest) -> tuple[Session | None, dict[str, str]]:
         credentials = {"user": {**user, "password": password}}
         identity = {"methods": ["password"], "password": credentials}
     headers = {RECEIPT: receipt} if receipt and receipt.isascii() else {}
-    reply = await context.call_api(
-        "POST", RENEWABLE_LOGIN, {"auth": {"identity": identity}}, headers=headers
+    reply = await _call_identity(
+        context, "POST", RENEWABLE_LOGIN, {"auth": {"identity": identity}}, headers=headers
     )
     if reply.status != 201:
         if RECEIPT in reply.headers:
@@ -111,7 +125,7 @@ async def _scope_to_first_project(context: PageRequest, session: Session) -> Ses
 async def list_projects(context: PageRequest, session: Session) -> list[dict[str, Any]]:
     """Return the projects available to the user, sorted by name."""
     headers = {"x-auth-token": session.token}
-    reply = await context.call_api("GET", "/identity/v3/auth/projects", headers=headers)
+    reply = await _call_identity(context, "GET", "/identity/v3/auth/projects", headers=headers)
     projects: list[dict[str, Any]] = raise_for_status("The identity service", reply).body[
         "projects"
     ]
@@ -124,7 +138,9 @@ async def scope_to_project(
     """Return a session scoped to another project, or None if access is denied."""
     identity = {"methods": ["token"], "token": {"id": session.token}}
     scope = {"project": {"id": project_id}}
-    reply = await context.call_api("POST", TOKENS, {"auth": {"identity": identity, "scope": scope}})
+    reply = await _call_identity(
+        context, "POST", TOKENS, {"auth": {"identity": identity, "scope": scope}}
+    )
     return session_of(reply) if reply.status == 201 else None
 
 
@@ -132,7 +148,7 @@ async def set_password(context: PageRequest, user_id: str, old: str, new: str) -
     """Change a user's password. The old password is the only credential needed."""
     body = {"user": {"original_password": old, "password": new}}
     path = f"/identity/v3/users/{quote(user_id, safe='')}/password"
-    return await context.call_api("POST", path, body)
+    return await _call_identity(context, "POST", path, body)
 
 
 async def log_in_again(context: PageRequest, session: Session, password: str) -> Session | None:
@@ -143,8 +159,8 @@ async def log_in_again(context: PageRequest, session: Session, password: str) ->
     user = {"id": session.user_id, "password": password}
     identity = {"methods": ["password"], "password": {"user": user}}
     scope = {"scope": {"project": {"id": session.project_id}}} if session.project_id else {}
-    reply = await context.call_api(
-        "POST", RENEWABLE_LOGIN, {"auth": {"identity": identity, **scope}}
+    reply = await _call_identity(
+        context, "POST", RENEWABLE_LOGIN, {"auth": {"identity": identity, **scope}}
     )
     return session_of(reply) if reply.status == 201 else None
 
@@ -152,14 +168,14 @@ async def log_in_again(context: PageRequest, session: Session, password: str) ->
 async def log_out(context: PageRequest, session: Session) -> None:
     """Revoke the renewal key and all tokens of the session, including those before a renewal."""
     headers = {"x-subject-token": session.token}
-    reply = await context.call_api("DELETE", f"{TOKENS}?chain", headers=headers)
+    reply = await _call_identity(context, "DELETE", f"{TOKENS}?chain", headers=headers)
     if reply.status == 403:  # A login link was created with a delegated token.
         await revoke_token(context, session)
 
 
 async def revoke_token(context: PageRequest, session: Session) -> None:
     """Revoke only the session's current token."""
-    await context.call_api("DELETE", TOKENS, headers={"x-subject-token": session.token})
+    await _call_identity(context, "DELETE", TOKENS, headers={"x-subject-token": session.token})
 
 
 def referrer_path(request: Request) -> str:

@@ -11,6 +11,7 @@ from xml.sax.saxutils import escape
 
 from core.errors import Refused, Unavailable
 from core.http.client import Reply
+from core.http.message import with_retry_after
 from core.http.origin import ORIGIN, Origin
 from core.http.server import Request, Response
 
@@ -67,4 +68,4 @@ class IamRelay:
 def _error_response(status: int, code: str, message: str) -> Response:
     error = f"<Type>Receiver</Type><Code>{code}</Code><Message>{escape(message)}</Message>"
     body = f"<ErrorResponse><Error>{error}</Error></ErrorResponse>"
-    return Response(status, [("Content-Type", "text/xml")], body.encode())
+    return with_retry_after(Response(status, [("Content-Type", "text/xml")], body.encode()))

@@ -17,6 +17,7 @@ from core.errors import Refused
 
 Headers = Sequence[tuple[str, str]]
 STALLED = "RequestTimeout"  # Error code that clients treat as retryable.
+RETRY_AFTER = ("Retry-After", "2")  # In seconds, for a 503 response.
 TOKEN = re.compile(r"[0-9A-Za-z!#$%&'*+.^_`|~-]+")
 
 
@@ -223,3 +224,10 @@ class Response:
         self.headers: list[tuple[str, str]] = list(headers)
         self.body = body
         self.length = length
+
+
+def with_retry_after(response: Response) -> Response:
+    """Add a Retry-After header to a 503 response that has none, and return the response."""
+    if response.status == 503 and all(name != RETRY_AFTER[0] for name, _ in response.headers):
+        response.headers.append(RETRY_AFTER)
+    return response

@@ -20,6 +20,7 @@ from typing import NamedTuple
 
 from core.env import Env
 from core.errors import Refused, Unavailable
+from core.http.message import with_retry_after
 from core.http.server import HttpServer, Request, Response
 from core.rpc.service_client import ServiceLink
 from networkd.agent.netns import call_in_namespace
@@ -51,7 +52,8 @@ def no_owner(network: str, address: str) -> str | None:
 
 def text_response(status: int, text: str) -> Response:
     """Return a plain-text response."""
-    return Response(status, [("Content-Type", "text/plain; charset=utf-8")], f"{text}\n".encode())
+    headers = [("Content-Type", "text/plain; charset=utf-8")]
+    return with_retry_after(Response(status, headers, f"{text}\n".encode()))
 
 
 def is_safe_path(path: str) -> bool:

@@ -20,6 +20,7 @@ from types import MappingProxyType
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
 from core.http.listener import SAFE_METHODS
+from core.http.message import RETRY_AFTER
 from core.http.server import Request, Response
 from core.observability.request_scope import (
     ACTOR,
@@ -483,6 +484,8 @@ class S3Api:
         # Clients configured for another region read the correct one from this header.
         if error.status in {400, 403}:
             headers.append(("x-amz-bucket-region", self.region))
+        elif error.status == 503:
+            headers.append(RETRY_AFTER)
         if request.method == "HEAD":
             return Response(error.status, headers)
         wrapped = control.is_control_request(request.path, request.headers)

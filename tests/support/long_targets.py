@@ -85,6 +85,10 @@ TARGETS = {
     "faults-postgresql": Target(
         "`ringstack check plane` on PostgreSQL", "system/test_plane.py::test_two_api_processes"
     ),
+    "database-outages": Target(
+        "A PostgreSQL server that is away, silent or without a standby",
+        "operations/test_database_faults.py operations/test_database_outage.py",
+    ),
     "guests-recovery": Target(
         "Real guests: server actions, killed daemons, a power cut",
         "security/test_guest_logs.py system/test_power_cut.py system/test_servers.py",

@@ -1,0 +1,234 @@
+"""The PostgreSQL backend under a server, a network and other clients that fail."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+
+import pytest
+import sqlalchemy as sa
+
+from apid.database_watch import record_downtime
+from core.errors import NotFound, Unavailable
+from core.real import RealEnv
+from core.sql import postgresql
+from core.sql.database import Database
+from core.sql.outage import HEARTBEAT_TIMEOUT_US
+from tests.support.postgres import PostgresServer
+from tests.support.tcp_relay import Relay
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
+QUEUED = 200
+SLACK_S = 4.0  # For a busy test machine.
+STANDBY_WAITS = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+
+
+class Site:
+    """Two processes' handles to one database. Only `relayed` goes through the relay."""
+
+    def __init__(self, url: str, relay: Relay) -> None:
+        self.relay = relay
+        self.direct, self.relayed = Database(url), Database(relay.url)
+
+    def run(self, scenario: Callable[[], Awaitable[None]]) -> None:
+        async def main() -> None:
+            try:
+                await write(self.direct, "CREATE TABLE numbers (number bigint)")
+                await asyncio.gather(*(read(self.relayed) for _ in range(10)))  # Fill the pool.
+                await scenario()
+            finally:
+                await self.relayed.close()
+                await self.direct.close()
+
+        asyncio.run(main())
+
+
+@pytest.fixture(scope="module")
+def server() -> Iterator[PostgresServer]:
+    """A server for this module alone, because tests change its configuration."""
+    server = PostgresServer()
+    yield server
+    server.stop()
+
+
+@pytest.fixture
+def site(server: PostgresServer) -> Iterator[Site]:
+    url = server.new_database()
+    with Relay(url) as relay:
+        yield Site(url, relay)
+
+
+async def read(database: Database, sql: str = "SELECT count(*) FROM numbers") -> object:
+    async with database.read() as db:
+        return (await db.execute(sa.text(sql))).scalar()
+
+
+async def write(database: Database, sql: str = "INSERT INTO numbers VALUES (1)") -> None:
+    async with database.write() as db:
+        await db.execute(sa.text(sql))
+
+
+async def until(query: Callable[[], Awaitable[object]]) -> None:
+    """Poll until `query` returns a true value without raising Unavailable."""
+    async with asyncio.timeout(30):
+        while True:
+            with contextlib.suppress(Unavailable):
+                if await query():
+                    return
+            await asyncio.sleep(0.05)
+
+
+@contextlib.contextmanager
+def within(seconds: float) -> Iterator[None]:
+    start_s = time.monotonic()
+    yield
+    assert time.monotonic() - start_s < seconds + SLACK_S
+
+
+async def assert_all_unavailable(*calls: Awaitable[object]) -> None:
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    assert {type(result) for result in results} == {Unavailable}
+
+
+@contextlib.asynccontextmanager
+async def without_standby(database: Database) -> AsyncIterator[None]:
+    """Make commits wait for a synchronous standby that does not exist."""
+
+    async def require(names: str) -> None:
+        async with database.read() as db:
+            await db.exec_driver_sql("SELECT 1")
+            await db.exec_driver_sql("COMMIT")  # ALTER SYSTEM cannot run in a transaction.
+            await db.exec_driver_sql(f"ALTER SYSTEM SET synchronous_standby_names = '{names}'")
+            await db.exec_driver_sql("SELECT pg_reload_conf()")
+        query = f"SELECT current_setting('synchronous_standby_names') = '{names}'"
+        await until(lambda: read(database, query))
+
+    await require("missing")
+    try:
+        yield
+    finally:
+        await require("")
+
+
+def test_first_transactions_after_a_failover_succeed(site: Site) -> None:
+    async def scenario() -> None:
+        site.relay.drop()
+        with within(1):
+            await assert_all_unavailable(
+                *(call(site.relayed) for call in (read, write) for _ in range(QUEUED))
+            )
+        site.relay.heal()
+        await write(site.relayed)
+        assert await asyncio.gather(*(read(site.relayed) for _ in range(20))) == [1] * 20
+
+    site.run(scenario)
+
+
+def test_queued_transactions_fail_together_if_the_server_is_silent(site: Site) -> None:
+    async def scenario() -> None:
+        site.relay.stall()
+        with within(postgresql.SUSPECT_S + postgresql.RESPONSE_S + 1):
+            await assert_all_unavailable(
+                *(call(site.relayed) for call in (read, write) for _ in range(QUEUED))
+            )
+        with within(1):
+            await assert_all_unavailable(read(site.relayed), write(site.relayed))
+        site.relay.heal()
+        with within(postgresql.RESPONSE_S):
+            await until(lambda: read(site.relayed, "SELECT 1"))
+        # No silent connection remains in the pool.
+        assert await asyncio.gather(*(read(site.relayed) for _ in range(20))) == [0] * 20
+
+    site.run(scenario)
+
+
+def test_slow_statement_and_client_errors_are_not_outages(site: Site) -> None:
+    async def refuse() -> None:
+        async with site.relayed.read() as db:
+            await db.execute(sa.text("SELECT pg_sleep(0.1)"))
+            raise NotFound("Missing")
+
+    async def scenario() -> None:
+        await read(site.relayed, f"SELECT pg_sleep({postgresql.SUSPECT_S + 2})")
+        results = await asyncio.gather(*(refuse() for _ in range(30)), return_exceptions=True)
+        assert {type(result) for result in results} == {NotFound}
+
+    site.run(scenario)
+
+
+@pytest.mark.parametrize("moment", ["between statements", "inside a statement"])
+def test_frozen_lock_holder_is_evicted(site: Site, moment: str) -> None:
+    """Inside a statement, no timeout of the server applies: it waits for the next message."""
+    has_lock = asyncio.Event()
+
+    async def hold_lock() -> None:
+        async with site.relayed.write() as db:
+            await db.execute(sa.text("INSERT INTO numbers VALUES (7)"))
+            has_lock.set()
+            if moment == "between statements":
+                site.relay.stall()
+            else:
+                site.relay.stall_after(b"frozen")
+            await db.execute(sa.text("SELECT 'frozen'"))
+
+    async def scenario() -> None:
+        holder = asyncio.create_task(hold_lock())
+        await has_lock.wait()
+        with within(postgresql.STALLED_HOLDER_S + 1):
+            await write(site.direct)
+        site.relay.drop()
+        await assert_all_unavailable(holder)
+        assert await read(site.direct, "SELECT sum(number) FROM numbers") == 1
+
+    site.run(scenario)
+
+
+def test_commit_whose_wait_for_a_standby_is_cancelled_is_not_acknowledged(site: Site) -> None:
+    async def scenario() -> None:
+        async with without_standby(site.direct):
+            writer = asyncio.create_task(write(site.relayed))
+            cancel = f"SELECT pg_cancel_backend(pid) FROM ({STANDBY_WAITS}) AS waiting"
+            await until(lambda: read(site.direct, cancel))
+            await assert_all_unavailable(writer)
+            assert await read(site.direct) == 1, "PostgreSQL itself has committed"
+
+    site.run(scenario)
+
+
+@pytest.mark.parametrize("end", ["cancellation", "timeout"])
+def test_abandoned_commit_stays_invisible_until_a_standby_has_it(site: Site, end: str) -> None:
+    async def scenario() -> None:
+        async with without_standby(site.direct):
+            writer = asyncio.create_task(write(site.relayed))
+            await until(lambda: read(site.direct, STANDBY_WAITS))
+            if end == "cancellation":
+                writer.cancel()
+            with within(postgresql.COMMIT_S + 1):
+                await assert_all_unavailable(
+                    *([writer] if end == "timeout" else []),
+                    *(write(one) for one in (site.direct, site.relayed) for _ in range(QUEUED)),
+                )
+            assert await read(site.relayed) == 0
+        await until(lambda: read(site.relayed))
+
+    site.run(scenario)
+
+
+def test_new_process_allows_for_an_outage_that_it_did_not_see(site: Site) -> None:
+    """One host has reported since the failover, one has not yet, and one died long before."""
+
+    async def scenario() -> None:
+        env = RealEnv()
+        now_us = site.direct.now_us(0)
+        reported, pending, dead = now_us, now_us - 30_000_000, now_us - 300_000_000
+        await write(site.direct, f"INSERT INTO numbers VALUES ({reported}), ({pending}), ({dead})")
+        column = sa.table("numbers", sa.column("number", sa.BigInteger)).c.number
+        await record_downtime(site.relayed, env, [column])
+        age_us = site.relayed.outages.heartbeat_age_us
+        now_us = site.relayed.now_us(0)
+        assert age_us(pending, now_us) < HEARTBEAT_TIMEOUT_US < age_us(dead, now_us)
+
+    site.run(scenario)
