@@ -1,4 +1,4 @@
-"""The cluster's certificate authority, whose key never leaves the primary node.
+"""The cluster's certificate authority, whose key only the primary node and controllers hold.
 
 All keys are Ed25519. Certificates effectively never expire. A node is revoked immediately through
 the membership list, not by a date that a wrong clock could reach early.
@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import datetime as dt
 import hashlib
+import hmac
 import os
 from pathlib import Path
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
+from cryptography.exceptions import InvalidSignature, InvalidTag
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
     NoEncryption,
@@ -38,6 +40,8 @@ from core.rpc.mtls import AUTHORITY, AUTHORITY_KEY, CERTIFICATE, KEY, MEMBERSHIP
 
 NOT_BEFORE = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)
 NOT_AFTER = dt.datetime(2200, 1, 1, tzinfo=dt.UTC)
+SEALING_PURPOSE = b"ringstack sealed documents"
+NONCE_BYTES = 12
 
 
 def create_authority(directory: Path, installation: str) -> None:
@@ -121,6 +125,38 @@ def verify(authority_pem: bytes, data: bytes | memoryview) -> Signed:
 def store_membership(directory: Path, signed: Signed) -> None:
     """Replace the stored membership list durably."""
     write_durably(directory / MEMBERSHIP_FILE, encode_signed(signed))
+
+
+def store_authority_key(directory: Path, pem: bytes) -> None:
+    """Store the CA key that a controller sent, or raise Corrupt if it is not this cluster's."""
+    authority = x509.load_pem_x509_certificate((directory / AUTHORITY).read_bytes())
+    try:
+        is_valid = load_pem_private_key(pem, None).public_key() == authority.public_key()
+    except (ValueError, TypeError):
+        is_valid = False
+    if not is_valid:
+        raise Corrupt("BadKey", "the received CA key does not match the cluster's certificate")
+    write_durably(directory / AUTHORITY_KEY, pem)
+
+
+def seal(directory: Path, name: str, body: bytes) -> bytes:
+    """Encrypt a document for the holders of the CA key, or raise Refused without that key."""
+    nonce = os.urandom(NONCE_BYTES)
+    return nonce + _sealing_cipher(directory).encrypt(nonce, body, name.encode())
+
+
+def unseal(directory: Path, name: str, sealed: bytes) -> bytes:
+    """Decrypt a document that was sealed under the same name, or raise Corrupt or Refused."""
+    cipher = _sealing_cipher(directory)
+    try:
+        return cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], name.encode())
+    except (InvalidTag, ValueError):
+        raise Corrupt("BadDocument", f"{name} in the database failed verification") from None
+
+
+def _sealing_cipher(directory: Path) -> AESGCM:
+    secret = _load_key(directory / AUTHORITY_KEY).private_bytes_raw()
+    return AESGCM(hmac.digest(secret, SEALING_PURPOSE, "sha256"))
 
 
 def _certificate(

@@ -9,8 +9,12 @@ import asyncio
 import logging
 
 from core.env import Env
-from core.errors import Corrupt, RingstackError
+from core.errors import Conflict, Corrupt, RingstackError
+from core.installation import Installation
+from noded.cluster_state.checkout import change, retried
+from noded.cluster_state.lease import Fence
 from ring.epoch import Epoch
+from ring.goal import Goal
 from ring.store import RingStore
 from store.rebalance.conductor import Conductor, Progress
 from store.repair.agent import Agent
@@ -22,11 +26,18 @@ IDLE_EVERY_S = 1.0
 
 
 class RingFiles:
-    """The files in this machine's ring directory that hold the state of a ring change."""
+    """The files in this machine's ring directory that hold the state of a ring change.
 
-    def __init__(self, env: Env, store: RingStore) -> None:
+    With high availability they are a cache. Each change is then checked against the database, and
+    committed only while the lease matches `fence`.
+    """
+
+    def __init__(self, env: Env, installation: Installation, fence: Fence | None = None) -> None:
         self._env = env
-        self._store = store
+        self._installation = installation
+        self._fence = fence
+        self._store = RingStore(installation.ring)
+        self._built: tuple[Epoch, Goal] | None = None  # The last result of `next_epoch`.
         self._newest: Epoch | None = None
 
     def newest(self) -> Epoch:
@@ -38,14 +49,28 @@ class RingFiles:
             raise Corrupt("NoRing", f"there is no valid ring in {self._store.directory}")
         return self._newest
 
-    def publish(self, epoch: Epoch) -> None:
-        """Store a new epoch durably.
+    async def publish(self, epoch: Epoch) -> None:
+        """Store the successor of the newest epoch durably.
 
         Raises:
             OSError: The file cannot be written.
-            Conflict: The epoch conflicts with a stored one.
+            Conflict: The ring, the target or the lease has changed since the epoch was built.
+            Unavailable: The database failed.
         """
-        self._store.publish(epoch)
+        goal = self._built[1] if self._built is not None and self._built[0] is epoch else None
+        await asyncio.to_thread(self._publish, epoch, goal)
+
+    @retried
+    def _publish(self, epoch: Epoch, goal: Goal | None) -> None:
+        with change(self._installation, self._fence) as state:
+            current = state.rings.current()
+            is_successor = current is not None and epoch.number == current.number + 1
+            is_wanted = goal is None or (
+                goal == state.rings.goal() and not state.rings.throttle().paused
+            )
+            if not (is_successor and is_wanted):
+                raise Conflict("OtherRing", f"epoch {epoch.number} is based on an outdated state")
+            state.rings.publish(epoch)
 
     def store(self, epoch: Epoch) -> None:
         """Store an epoch that was received from another node.
@@ -98,11 +123,20 @@ class RingFiles:
 
         epoch = await self._env.offload(build)
         if epoch is None:
-            with self._store.locked():  # A new target may be set concurrently.
-                if self._store.goal() == goal:
-                    self._store.end_goal()
-                    log.info("the ring reached its target at epoch %d", newest.number)
+            if await asyncio.to_thread(self._end_goal, goal, newest.number):
+                log.info("the ring reached its target at epoch %d", newest.number)
+        else:
+            self._built = epoch, goal
         return epoch
+
+    @retried
+    def _end_goal(self, goal: Goal, number: int) -> bool:
+        with change(self._installation, self._fence) as state:
+            # A new target may be set concurrently.
+            if state.rings.goal() != goal or max(state.rings.numbers()) != number:
+                return False
+            state.rings.end_goal()
+        return True
 
 
 async def conduct(conductor: Conductor) -> None:

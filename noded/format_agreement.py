@@ -17,7 +17,7 @@ from core.errors import Conflict, Corrupt, RingstackError
 from core.format_record import read_formats, write_formats
 from core.installation import Installation
 from core.rpc.link import Link
-from core.rpc.membership import Member
+from core.rpc.membership import Member, Membership
 from core.rpc.mtls import Trust
 from core.shared_format import (
     FormatState,
@@ -28,6 +28,7 @@ from core.shared_format import (
     with_promise,
 )
 from noded import wire
+from noded.cluster_state.checkout import change, retried
 from noded.device_cluster_record import device_paths
 from objectd.identity import raise_device_format
 from ring.store import RingStore
@@ -103,6 +104,7 @@ async def raise_format(env: Env, installation: Installation) -> None:
     Raises:
         Conflict: A ring command holds the lock.
         Refused: The membership list is outdated.
+        Unavailable: The database failed.
         OSError: The state cannot be stored.
     """
     trust, rings = Trust(installation.identity), RingStore(installation.ring)
@@ -117,8 +119,15 @@ async def raise_format(env: Env, installation: Installation) -> None:
     with rings.locked():
         promise(installation, version)
     reports = await query_formats(env, installation, members, promise_of=version)
-    membership = trust.membership()
-    require_newest(membership, rings.current())
+
+    # A join through another controller either commits first, or repeats and sees its promise.
+    @retried
+    def read_membership() -> Membership:
+        with change(installation) as state:
+            require_newest(state.membership(), state.rings.current())
+            return state.membership()
+
+    membership = await asyncio.to_thread(read_membership)
     activate(installation, promised_by_all([member.name for member in membership.members], reports))
 
 

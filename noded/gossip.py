@@ -4,7 +4,7 @@ Every node regularly polls a few others for newer versions (`noded.peer_rotation
 sufficient: a node that was offline catches up on its next poll, and no node tracks the others'
 needs. Fetched data is verified before it is stored, using the ring file's checksum and the primary
 node's signature on the list. Keys come only from the primary node, so a node also polls the primary
-node whenever a peer has different keys.
+node whenever a peer has different keys. With high availability, keys come from any controller.
 
 A node whose membership list was restored from an older copy does not know the newer nodes and
 rejects their connections. Those nodes push the newer list to it, and it trusts the list's
@@ -40,13 +40,15 @@ EVERY_S = 1.0
 PUSH_INTERVAL_S = 5.0
 CALL_S = 5.0
 PUSH_TIMEOUT_S = 2.0
+LOCK_WAIT_S = 0.5
+DOWN_AFTER_S = 15.0  # Longer than a restart of a node daemon.
 
 
 class Gossip:
     """Poller that fetches newer cluster state from other nodes.
 
-    `on_return` is called with the names of nodes that have become reachable again. The call is
-    repeated until it returns True.
+    `on_return` is called in a thread with the names of nodes that have become reachable again. The
+    call is repeated until it returns True.
     """
 
     def __init__(
@@ -61,7 +63,8 @@ class Gossip:
         self._on_epoch = on_epoch
         self._on_return = on_return
         self._responding: set[str] = set()  # Nodes that responded to their latest poll.
-        self._failing: set[str] = set()  # Nodes whose latest poll failed.
+        # Nodes whose latest poll failed, with the loop time of the first failure.
+        self._failing: dict[str, float] = {}
         self._is_isolated = True  # No node responded in the latest round.
         self._has_other_keys = False  # A peer had different keys in this round.
         self._rotation = PeerRotation(int.from_bytes(env.random_bytes(8), "big"))
@@ -70,8 +73,8 @@ class Gossip:
         self._key = installation.secrets().cluster_key
         self._store = RingStore(installation.ring)
         self._keys = SharedKeys(installation)
-        # Key digests at the last comparison, by node: the remote one and the local one.
-        self._compared: dict[str, tuple[bytes, bytes]] = {}
+        # Key digests at the last comparison, by node: remote and local, and the list's version.
+        self._compared: dict[str, tuple[bytes, bytes, int]] = {}
         self._links: dict[Member, Link] = {}
         self._pushing: dict[str, asyncio.Task[None]] = {}
 
@@ -102,7 +105,13 @@ class Gossip:
     def peer_counts(self) -> tuple[int, int]:
         """Return the numbers of reachable and of unreachable nodes, as of their latest polls."""
         names = self._others().keys()
-        return len(names - self._failing), len(names & self._failing)
+        return len(names - self._failing.keys()), len(names & self._failing.keys())
+
+    def is_reachable(self, name: str) -> bool:
+        """Return True for a member whose polls have not been failing for `DOWN_AFTER_S`."""
+        now_s = asyncio.get_running_loop().time()
+        is_down = now_s - self._failing.get(name, now_s) >= DOWN_AFTER_S
+        return self._trust.admits(name) and not is_down
 
     def _keep_links(self, names: Iterable[str]) -> None:
         """Connect to the named nodes. Close links to former members and other unreachable nodes."""
@@ -127,12 +136,15 @@ class Gossip:
         responding = {
             peer.name for peer, outcome in zip(peers, results, strict=True) if outcome is None
         }
-        self._failing = (self._failing | {peer.name for peer in peers}) - responding
+        for peer in peers:
+            if peer.name in responding:
+                self._failing.pop(peer.name, None)
+            else:
+                self._failing.setdefault(peer.name, asyncio.get_running_loop().time())
         returned = responding - self._responding
         self._responding &= self._others().keys() - {peer.name for peer in peers}
-        self._responding |= (
-            responding if not returned or self._on_return(returned) else responding - returned
-        )
+        is_handled = not returned or await asyncio.to_thread(self._on_return, returned)
+        self._responding |= responding if is_handled else responding - returned
         for member, result in zip(peers, results, strict=True):
             if isinstance(result, RingstackError):
                 log.debug("node %s: %s", member.name, result.message)
@@ -171,7 +183,8 @@ class Gossip:
             self._accept_epoch(body, member.name)
         if status.keys in {b"", self._keys.digest()}:
             return
-        if self._trust.membership().keeper in {member.name, self._node}:
+        membership = self._trust.membership()
+        if {membership.keeper, *membership.controllers} & {member.name, self._node}:
             await self._compare_keys(link, member.name, status.keys)
         else:
             self._has_other_keys = True
@@ -181,14 +194,20 @@ class Gossip:
 
         Do nothing if neither node's key digest has changed since the last exchange with that node.
         """
-        if self._compared.get(name) == (remote_digest, self._keys.digest()):
+        membership = self._trust.membership()
+        if self._compared.get(name) == (remote_digest, self._keys.digest(), membership.version):
             return
         keys = wire.decode(await call_node(link, wire.KEYS), dict[str, dict[int, bytes]])
-        is_primary = self._trust.membership().keeper == self._node
-        changed = await self._env.offload(lambda: self._keys.merge(keys, is_primary=is_primary))
-        if changed:
+        is_source = self._node in {membership.keeper, *membership.controllers}
+
+        def merge() -> list[str]:
+            if name in membership.controllers:
+                return self._keys.adopt_newest(keys, prefer_remote=not is_source)
+            return self._keys.merge(keys, is_primary=is_source)
+
+        if changed := await self._env.offload(merge):
             log.info("received %s keys from node %s", ", ".join(changed), name)
-        self._compared[name] = remote_digest, self._keys.digest()
+        self._compared[name] = remote_digest, self._keys.digest(), membership.version
 
     async def _accept_membership(self, data: bytes) -> None:
         await self._env.offload(lambda: accept_membership(self._trust, self._store, data))
@@ -248,7 +267,7 @@ def accept_membership(trust: Trust, store: RingStore, data: bytes) -> None:
     )
 
     signed = certificate_authority.verify((trust.directory / AUTHORITY).read_bytes(), data)
-    with store.locked():
+    with store.locked(wait_s=LOCK_WAIT_S):
         if signed.roster.version > trust.membership().version:
             write_durably(trust.directory / MEMBERSHIP_FILE, data)
             log.info(
@@ -258,7 +277,9 @@ def accept_membership(trust: Trust, store: RingStore, data: bytes) -> None:
             )
 
 
-async def call_node(link: Link, operation: int, body: bytes = b"") -> bytes:
+async def call_node(
+    link: Link, operation: int, body: bytes = b"", *, timeout_s: float = CALL_S
+) -> bytes:
     """Send a request to a node and return the body of its reply.
 
     Raises:
@@ -266,7 +287,7 @@ async def call_node(link: Link, operation: int, body: bytes = b"") -> bytes:
         Conflict: The node rejected the request.
     """
     try:
-        async with asyncio.timeout(CALL_S):
+        async with asyncio.timeout(timeout_s):
             reply = await link.request(operation, 0, b"", body)
     except TimeoutError:
         raise Unavailable("NoAnswer", f"{link.address} did not respond") from None

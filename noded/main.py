@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import logging
 import os
+from functools import partial
 from pathlib import Path
 
-from core.errors import RingstackError
+from core.env import Env
 from core.installation import Installation, has_telemetry
 from core.jump_safe_clock import SECOND_US
 from core.observability.metrics import Metrics
@@ -22,12 +22,15 @@ from core.rpc.mtls import Trust
 from core.runtime import daemon
 from noded import device_cluster_record
 from noded.backup.schedule import back_up_forever
+from noded.cluster_state.checkout import has_controllers
+from noded.cluster_state.lease import Fence
 from noded.cluster_state.settings.follower import follow_shared_settings
 from noded.conductor import RingFiles, conduct, follow_throttle
 from noded.format_agreement import agree_forever
 from noded.gossip import Gossip
 from noded.metrics import NodeMetrics
 from noded.metrics_endpoint import MetricsEndpoint
+from noded.role import Loops, Role
 from noded.scraping import NodeScraper, daemon_states, store_history_forever
 from noded.server import NodeServer
 from proxy.s3 import storage_class
@@ -39,8 +42,6 @@ from store.connect import connect
 from store.rebalance.conductor import Conductor
 from store.repair.agent import Agent
 from store.sweep import agent as sweep
-
-log = logging.getLogger("ringstack.noded")
 
 NICE = 5  # Lower priority, so that client requests come first when CPUs are scarce.
 
@@ -68,24 +69,25 @@ async def serve(data: Path) -> None:
         classes=storage_class.validate_mapping(config.storage_classes, store.policies),
         throttle=agent.throttle.acquire,
     )
-    ring_files = RingFiles(env, rings)
+    ring_files = RingFiles(env, installation)
     sources = NodeMetrics(installation, config, cluster, agent, expiration, ring_files)
     metrics = Metrics(sources.collect)
     scraper = NodeScraper(
         config.node, metrics, lambda: daemon_states(installation), sources.device_names
     )
     ports = {"metrics": await daemon.serve_metrics(metrics)}
+
+    def is_sweeper() -> bool:
+        gossip = sources.gossip
+        return (
+            gossip is None or sweep.sweeping_node(cluster.epoch, gossip.is_reachable) == config.node
+        )
+
     tasks = [
         asyncio.create_task(agent.run()),
         asyncio.create_task(follow_throttle(rings, agent)),
-        asyncio.create_task(sweep.run_forever(cluster, config.node)),
-        asyncio.create_task(
-            expiration.run_forever(
-                # Only one node needs to run expiration.
-                lambda: cluster.epoch.devices[0].node == config.node,
-                store.time.now_us,
-            )
-        ),
+        asyncio.create_task(sweep.run_forever(cluster, is_sweeper)),
+        asyncio.create_task(expiration.run_forever(is_sweeper, store.time.now_us)),
     ]
     if has_telemetry(config):
         tasks.append(asyncio.create_task(store_history_forever(env, installation, scraper)))
@@ -94,30 +96,10 @@ async def serve(data: Path) -> None:
         endpoint = MetricsEndpoint(installation, scraper.scrape)
         tasks.append(asyncio.create_task(endpoint.serve_forever(listener)))
     trust = Trust(installation.identity) if config.cluster_listen is not None else None
-    if trust is None or trust.membership().keeper == config.node:
-        rings.track_built_epochs()
-        sources.conductor = Conductor(cluster, store.registers, ring_files, agent.throttle)
-        tasks.append(asyncio.create_task(conduct(sources.conductor)))
-        if hours := config.backup.interval_hours:
-            tasks.append(asyncio.create_task(back_up_forever(env, installation, hours)))
+    role = Role(env, installation, trust)
+    tasks.append(asyncio.create_task(role.run_duties(partial(role_duties, env, sources, store))))
     if trust is not None:
-        server = NodeServer(env, installation, trust, agent.request_pass)
-        await server.listen()
-        sources.gossip = Gossip(
-            env,
-            installation,
-            trust,
-            cluster.install,
-            lambda nodes: stage_returning_devices(rings, nodes),
-        )
-        tasks.append(asyncio.create_task(sources.gossip.run_forever()))
-        is_primary = trust.membership().keeper == config.node
-        tasks.append(asyncio.create_task(agree_forever(env, installation, is_primary=is_primary)))
-        tasks.append(asyncio.create_task(follow_shared_settings(installation, trust)))
-        tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))
-        tasks.append(
-            asyncio.create_task(device_cluster_record.copy_membership_forever(installation, trust))
-        )
+        tasks += map(asyncio.create_task, await join_cluster(env, sources, trust, role))
     daemon.report_ready(ports)
     stop_signal = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
     # Exit if a task dies, because without repair no lost data would be noticed.
@@ -127,19 +109,41 @@ async def serve(data: Path) -> None:
     cluster.close()
 
 
-def stage_returning_devices(rings: RingStore, nodes: set[str]) -> bool:
-    """Put the devices of nodes that were declared lost, but are back, into the staged ring.
+def role_duties(env: Env, sources: NodeMetrics, store: ClusterStore, fence: Fence | None) -> Loops:
+    """Yield the loops that depend on the node's role. `fence` is None except on the primary."""
+    installation, config = sources.installation, sources.config
+    sources.conductor = None
+    if config.cluster_listen is not None:
+        yield agree_forever(env, installation, is_primary=fence is not None)
+    if fence is None:
+        return
+    if not has_controllers(installation):
+        RingStore(installation.ring).track_built_epochs()
+    ring_files = RingFiles(env, installation, fence)
+    throttle = sources.agent.throttle
+    sources.conductor = Conductor(sources.cluster, store.registers, ring_files, throttle)
+    yield conduct(sources.conductor)
+    if hours := config.backup.interval_hours:
+        yield back_up_forever(env, installation, hours)
 
-    This has an effect only on the primary node. Return False if staging failed and should be
-    retried.
-    """
-    try:
-        if rings.has_draft() and rings.restore_returned(nodes):
-            log.warning("devices of nodes declared lost have returned: see `ringstack ring plan`")
-    except RingstackError as error:
-        log.warning("failed to stage the returned devices: %s", error.message)
-        return False
-    return True
+
+async def join_cluster(env: Env, sources: NodeMetrics, trust: Trust, role: Role) -> Loops:
+    """Start the server for other nodes, and return the loops that only a cluster's nodes run."""
+    installation, cluster = sources.installation, sources.cluster
+    server = NodeServer(env, installation, trust, sources.agent.request_pass)
+    await server.listen()
+    sources.gossip = Gossip(env, installation, trust, cluster.install, role.stage_returning_devices)
+
+    def install_newest_ring() -> None:
+        cluster.install(sources.rings.newest())
+
+    return (
+        sources.gossip.run_forever(),
+        role.follow_database(install_newest_ring),
+        follow_shared_settings(installation, trust),
+        daemon.watch_membership(trust, server.frames),
+        device_cluster_record.copy_membership_forever(installation, trust),
+    )
 
 
 def release_removed_devices(installation: Installation, epoch: Epoch) -> None:

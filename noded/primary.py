@@ -1,7 +1,7 @@
 """Primary node operations: create the authority, and admit and remove nodes.
 
-The primary node is the node that created the cloud. Every change to the membership list is made
-under the ring's lock, together with the staged ring, so that changes cannot interleave.
+Every change to the membership list is made in one checkout with the staged ring, so that changes
+cannot interleave. With high availability, any controller node performs these operations.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from core.rpc.membership import Member, Membership, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY, MEMBERSHIP_FILE
 from core.shared_format import Release, check_release
 from noded import certificate_authority, join_token
+from noded.cluster_state.checkout import change, has_controllers, retried
+from noded.controllers import require_signer
 from noded.shared_keys import KINDS
 from noded.wire import JoinRequest, JoinResponse, Readdressed
 from ring.draft import Draft
@@ -27,7 +29,6 @@ from ring.epoch import Epoch
 from ring.file import encode_epoch
 from ring.local import devices_of
 from ring.new_devices import new_devices
-from ring.store import RingStore
 
 TOKEN_S = 3600
 
@@ -77,13 +78,21 @@ def rename_primary(installation: Installation, config: Config) -> None:
     )
 
 
+@retried
 def create_token(installation: Installation, now_us: int, valid_s: int = TOKEN_S) -> str:
-    """Create a join token for one machine. Raises Refused on any node but the primary."""
+    """Create a join token for one machine.
+
+    Raises:
+        Refused: High availability is off, and this is not the primary node.
+        Unavailable: The database failed.
+    """
     directory = installation.identity
-    require_primary(installation)
+    if not has_controllers(installation):
+        require_primary(installation)
     secret = secrets.token_bytes(join_token.SECRET_BYTES)
-    with RingStore(installation.ring).locked():
-        join_token.store(directory, secret, until_us=now_us + valid_s * 1_000_000, now_us=now_us)
+    until_us = now_us + valid_s * 1_000_000
+    with change(installation) as state:
+        join_token.store(state.identity, secret, until_us=until_us, now_us=now_us)
     return join_token.encode_token(
         certificate_authority.fingerprint(authority_pem(directory)), secret
     )
@@ -106,15 +115,8 @@ def membership_of(installation: Installation) -> Membership:
 
 
 def require_primary(installation: Installation) -> None:
-    """Raise Refused, naming the primary node, unless this node is the primary."""
-    membership = membership_of(installation)
-    if installation.config().node != membership.keeper:
-        member = membership.member(membership.keeper)
-        where = "" if member is None else f" at {member.address}"
-        raise Refused(
-            "NotKeeper",
-            f"this operation must run on the primary node: use node {membership.keeper}{where}",
-        )
+    """Raise Refused unless this is the primary node or a controller with the CA key."""
+    require_signer(installation, membership_of(installation))
 
 
 def require_newest(membership: Membership, epoch: Epoch | None) -> None:
@@ -134,11 +136,12 @@ def require_newest(membership: Membership, epoch: Epoch | None) -> None:
         )
 
 
+@retried
 def admit(installation: Installation, request: JoinRequest, now_us: int) -> JoinResponse:
     """Add a joining node to the cluster, and return its certificate and the cluster state.
 
     Issue the node's certificate, add the node to the membership list and stage its devices in the
-    draft ring. The join token is checked and consumed under the ring's lock, so only one of several
+    draft ring. The join token is checked and consumed in one checkout, so only one of several
     concurrent requests with that token succeeds.
 
     Raises:
@@ -147,9 +150,9 @@ def admit(installation: Installation, request: JoinRequest, now_us: int) -> Join
         Corrupt: A local file is damaged.
     """
     require_primary(installation)
-    directory, store = installation.identity, RingStore(installation.ring)
-    with store.locked():
-        join_token.check(directory, request.secret, now_us)
+    with change(installation) as state:
+        directory, store = installation.identity, state.rings
+        join_token.check(state.identity, request.secret, now_us)
         formats = read_formats(installation)
         release = Release("", request.data_format, max(request.data_format, request.newest_format))
         check_release(formats, release, "the joining node")
@@ -160,7 +163,8 @@ def admit(installation: Installation, request: JoinRequest, now_us: int) -> Join
         epoch = store.current()
         if epoch is None:
             raise Refused("NoRing", "the primary node has no ring yet")
-        membership = membership_of(installation)
+        membership = state.membership()
+        require_signer(installation, membership)
         require_newest(membership, epoch)
         keys = key_files(installation)
         if not is_repeated_join(membership, epoch, request.member):
@@ -171,9 +175,9 @@ def admit(installation: Installation, request: JoinRequest, now_us: int) -> Join
         draft = with_devices(store.draft(), epoch, request)
         signed = certificate_authority.sign(directory, membership)
         # Consume the token first. After a crash here, it is lost and cannot admit a second machine.
-        join_token.use(directory, request.secret)
+        join_token.use(state.identity, request.secret)
         store.write_draft(draft)
-        certificate_authority.store_membership(directory, signed)
+        certificate_authority.store_membership(state.identity, signed)
     return JoinResponse(
         certificate,
         encode_signed(signed),
@@ -198,8 +202,9 @@ def is_repeated_join(membership: Membership, epoch: Epoch, member: Member) -> bo
     repeat the command with a new token. Name, address and zone must all be the same, so that a
     different machine with the same host name cannot replace a working node.
     """
-    is_listed = membership.member(member.name) == member and member.name != membership.keeper
-    return is_listed and not devices_of(epoch.devices, member.name)
+    is_listed = membership.member(member.name) == member
+    is_signer = member.name in {membership.keeper, *membership.controllers}
+    return is_listed and not is_signer and not devices_of(epoch.devices, member.name)
 
 
 def key_files(installation: Installation) -> dict[str, bytes]:
@@ -241,6 +246,7 @@ def with_devices(draft: Draft, epoch: Epoch, request: JoinRequest) -> Draft:
     return draft
 
 
+@retried
 def readdress(installation: Installation, name: str, address: str) -> Readdressed:
     """Change a node's address (`tls:HOST:PORT`) without moving any data.
 
@@ -252,9 +258,10 @@ def readdress(installation: Installation, name: str, address: str) -> Readdresse
         Conflict: A ring change is in progress, or the address is in use.
     """
     require_primary(installation)
-    directory, store = installation.identity, RingStore(installation.ring)
-    with store.locked():
-        epoch, draft, membership = store.current(), store.draft(), membership_of(installation)
+    with change(installation) as state:
+        directory, store = installation.identity, state.rings
+        epoch, draft, membership = store.current(), store.draft(), state.membership()
+        require_signer(installation, membership)
         require_newest(membership, epoch)
         if epoch is None or epoch.joint or store.goal() is not None:
             raise Conflict(
@@ -279,10 +286,9 @@ def readdress(installation: Installation, name: str, address: str) -> Readdresse
             store.write_draft(draft.readdressed(new_addresses))
             epoch = epoch.readdressed(new_addresses)
             store.publish(epoch)
-            certificate_authority.store_membership(
-                directory, signed
-            )  # Store the list last, so that a retry after a crash repeats all the steps.
-    return Readdressed((directory / MEMBERSHIP_FILE).read_bytes(), encode_epoch(epoch))
+            # Store the list last, so that a retry after a crash repeats all the steps.
+            certificate_authority.store_membership(state.identity, signed)
+        return Readdressed((state.identity / MEMBERSHIP_FILE).read_bytes(), encode_epoch(epoch))
 
 
 def with_host_of(address: str, node: str) -> str:
@@ -291,6 +297,16 @@ def with_host_of(address: str, node: str) -> str:
     return f"{address.partition(':')[0]}:{host}:{address.rpartition(':')[2]}"
 
 
+def check_removable(membership: Membership, name: str, *, lost: bool) -> None:
+    """Raise NotFound for an unknown node, and Refused for one that must stay in the cluster.
+
+    The devices of a lost controller can leave the ring before the controller is replaced.
+    """
+    if not (lost and name in membership.controllers):
+        membership.without(name)
+
+
+@retried
 def remove(
     installation: Installation,
     name: str,
@@ -302,10 +318,11 @@ def remove(
     """Remove a node permanently and return the IDs of the devices staged for removal.
 
     Args:
-        installation: The data directory of the primary node.
+        installation: The data directory of the primary node or a controller.
         name: The node to remove.
         lost: Allow the removal although the node's devices hold data. Such a node stays on the
-            membership list, and its devices are staged again if it returns intact.
+            membership list, and its devices are staged again if it returns intact. A controller
+            also stays on the list.
         accept_loss: Proceed even if some partitions have no majority without the lost devices.
             The remaining devices then decide alone, and the newest records may be lost.
         doubtful: IDs of devices that are still resynchronising. They do not count towards a
@@ -317,12 +334,12 @@ def remove(
         Conflict: The node holds data or is about to receive data, or a majority would be lost.
     """
     require_primary(installation)
-    store = RingStore(installation.ring)
-    with store.locked():
-        epoch, draft = store.current(), store.draft()
-        membership = membership_of(installation)
+    with change(installation) as state:
+        store = state.rings
+        epoch, draft, membership = store.current(), store.draft(), state.membership()
+        require_signer(installation, membership)
         require_newest(membership, epoch)
-        remaining = membership.without(name)
+        check_removable(membership, name, lost=lost)
         holding = () if epoch is None else devices_with_data(epoch, name)
         goal = store.goal()
         incoming_devices = devices_of(goal.draft.devices, name) if goal is not None else ()
@@ -354,9 +371,9 @@ def remove(
             store.write_goal(
                 msgspec.structs.replace(goal, draft=goal.draft.without_node(name, lost=False))
             )
-        if not holding:
-            signed = certificate_authority.sign(installation.identity, remaining)
-            certificate_authority.store_membership(installation.identity, signed)
+        if not holding and name not in membership.controllers:
+            signed = certificate_authority.sign(installation.identity, membership.without(name))
+            certificate_authority.store_membership(state.identity, signed)
     return staged
 
 

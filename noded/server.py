@@ -14,16 +14,17 @@ import msgspec
 from blockd.agent import wire as block_wire
 from core.auth import identity_wire
 from core.env import Env
-from core.errors import RingstackError, Unavailable
+from core.errors import Forbidden, Refused, RingstackError, Unavailable
 from core.installation import Installation
 from core.rpc import service_wire
 from core.rpc.frame import Frame
 from core.rpc.link import LOST, FrameServer, Link, ServerConnection
-from core.rpc.mtls import AUTHORITY, MEMBERSHIP_FILE, Trust
-from noded import wire
+from core.rpc.membership import Member
+from core.rpc.mtls import AUTHORITY, AUTHORITY_KEY, MEMBERSHIP_FILE, Trust
+from noded import controllers, key_rotation, wire
 from noded.format_agreement import promise
 from noded.gossip import accept_membership
-from noded.shared_keys import SharedKeys
+from noded.shared_keys import KINDS, SharedKeys
 from ring.file import encode_epoch
 from ring.store import RingStore
 
@@ -80,6 +81,7 @@ class NodeServer:
             self._trust.membership().version,
             self._store.throttle(),
             self._keys.digest(),
+            controllers.has_authority_key(self._installation),
         )
 
     def handle(self, connection: ServerConnection, call: Frame) -> None:
@@ -113,6 +115,20 @@ class NodeServer:
             self._start(connection, call, lambda: self._readdress(name, call))
         elif call.operation == wire.TOKEN:
             self._start(connection, call, lambda: self._token(call))
+        else:
+            self._handle_as_controller(connection, call)
+
+    def _handle_as_controller(self, connection: ServerConnection, call: Frame) -> None:
+        """Handle the calls that other nodes may make only if high availability is enabled."""
+        peer = connection.peer
+        if peer is None or not self._trust.membership().controllers:
+            connection.reply(call, wire.BAD)
+        elif call.operation == wire.AUTHORITY_KEY:
+            self._start(connection, call, lambda: self._authority_key(peer))
+        elif call.operation == wire.REMOVE_NODE:
+            self._start(connection, call, lambda: self._remove_node(peer, call))
+        elif call.operation == wire.ROTATE_KEYS:
+            self._start(connection, call, lambda: self._rotate_keys(peer, call))
         else:
             connection.reply(call, wire.BAD)
 
@@ -181,23 +197,17 @@ class NodeServer:
     ) -> None:
         """Run blocking work in a thread, one job at a time, and always send a reply.
 
-        Unless `anywhere` is true, a node that is not the primary redirects the caller to the
-        primary.
+        Unless `anywhere` is true, a node that cannot sign the membership list redirects the caller
+        to one that can.
         """
 
         async def run_and_reply() -> None:
-            membership = self._trust.membership()
-            primary_member = membership.member(membership.keeper)
-            if (
-                not anywhere
-                and membership.keeper != self._config.node
-                and primary_member is not None
-            ):
-                connection.reply(call, wire.REDIRECT, body=primary_member.address.encode())
-                return
             try:
+                if not anywhere and (signer := await self._find_signer()) is not None:
+                    connection.reply(call, wire.REDIRECT, body=signer.address.encode())
+                    return
                 async with self._operation_lock:
-                    body = await self._env.offload(function)
+                    body = await asyncio.to_thread(function)
             except RingstackError as error:
                 reply_error(connection, call, error)
             except Exception:
@@ -205,12 +215,23 @@ class NodeServer:
                 reply_error(
                     connection,
                     call,
-                    Unavailable("Failed", "internal error: see the log on the primary node"),
+                    Unavailable(
+                        "Failed", "internal error: see the log of node " + self._config.node
+                    ),
                 )
             else:
                 connection.reply(call, wire.OK, body=body)
 
         _spawn(run_and_reply(), self._tasks)
+
+    async def _find_signer(self) -> Member | None:
+        """Return the node to redirect a call to, or None if this node can sign."""
+        membership = self._trust.membership()
+        if controllers.can_sign(self._installation, membership):
+            return None
+        if membership.controllers:
+            return await controllers.find_controller(self._env, self._installation)
+        return membership.member(membership.keeper)
 
     @staticmethod
     def _reply(connection: ServerConnection, call: Frame, function: Callable[[], bytes]) -> None:
@@ -245,6 +266,29 @@ class NodeServer:
         readdressed = primary.readdress(self._installation, name, address)
         log.info("node %s now has address %s", name, address)
         return wire.encode(readdressed)
+
+    def _authority_key(self, peer: str) -> bytes:
+        if peer not in self._trust.membership().controllers:
+            raise Forbidden("NotController", f"node {peer} is not a controller")
+        log.info("sending the cluster's CA key to controller %s", peer)
+        return (self._trust.directory / AUTHORITY_KEY).read_bytes()
+
+    def _remove_node(self, peer: str, call: Frame) -> bytes:
+        from noded import primary
+
+        request = wire.decode(call.body, wire.RemoveRequest)
+        staged = primary.remove(self._installation, **msgspec.structs.asdict(request))
+        log.info("removed node %s at the request of node %s", request.name, peer)
+        signed = (self._trust.directory / MEMBERSHIP_FILE).read_bytes()
+        return wire.encode(wire.Removed(staged, signed))
+
+    def _rotate_keys(self, peer: str, call: Frame) -> bytes:
+        request = wire.decode(call.body, wire.RotateRequest)
+        if request.kind not in KINDS:
+            raise Refused("UnknownKeys", f"there are no {request.kind!r} keys")
+        key_rotation.rotate(self._installation, request.kind, request.keep_count)
+        log.info("rotated the %s keys at the request of node %s", request.kind, peer)
+        return wire.encode(self._keys.read())
 
     def _accept_membership(self, call: Frame) -> bytes:
         accept_membership(self._trust, self._store, bytes(call.body))

@@ -8,13 +8,17 @@ Encrypted data must stay readable, so a node replaces its keyring only with one 
 its keys. If nodes created keys independently, or one was restored from an older copy, the primary
 adds the keys that it lacks and keeps its own active key. Token keys and the metrics key are the
 exception, because old ones expire.
+
+With high availability, any controller rotates, and the database orders the rotations
+(`noded.cluster_state.sealed_keys`). The keyring with the highest key number is then the newest.
+Nodes accept it from any controller, and a former primary node cannot overwrite it.
 """
 
 from __future__ import annotations
 
 import hashlib
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 import msgspec
 
@@ -76,6 +80,28 @@ class SharedKeys:
             Corrupt: A received key is invalid.
             OSError: A keyring cannot be written.
         """
+        return self._update(
+            remote,
+            lambda kind, local_keys: keyring_after_exchange(
+                local_keys, remote[kind], expiring=kind in EXPIRING, is_primary=is_primary
+            ),
+        )
+
+    def adopt_newest(self, remote: Mapping[str, Secrets], *, prefer_remote: bool) -> list[str]:
+        """Apply `newest_keyring` to a controller's keys. The result and errors are as for `merge`.
+
+        `prefer_remote` decides between two keyrings with the same highest number.
+        """
+
+        def newest(kind: str, local_keys: Secrets) -> Secrets:
+            pair = (remote[kind], local_keys) if prefer_remote else (local_keys, remote[kind])
+            return newest_keyring(*pair, expiring=kind in EXPIRING)
+
+        return self._update(remote, newest)
+
+    def _update(
+        self, remote: Mapping[str, Secrets], rule: Callable[[str, Secrets], Secrets]
+    ) -> list[str]:
         changed = []
         for kind in KINDS:
             remote_keys = remote.get(kind)
@@ -90,9 +116,7 @@ class SharedKeys:
                 local_keys = self.read().get(kind, {})
                 if kind in self._read_errors:
                     continue
-                merged = keyring_after_exchange(
-                    local_keys, remote_keys, expiring=kind in EXPIRING, is_primary=is_primary
-                )
+                merged = rule(kind, local_keys)
                 if merged != local_keys:
                     keyring.replace(directory, merged)
                     changed.append(kind)
@@ -116,6 +140,20 @@ def keyring_after_exchange(
         )
     # Keep the local keys until the primary has merged them.
     return remote if expiring or local_secrets <= remote_secrets else local
+
+
+def newest_keyring(preferred: Secrets, other: Secrets, *, expiring: bool) -> Secrets:
+    """Return the keyring with the highest key number, or `preferred` if the numbers are equal.
+
+    Unless the kind is `expiring`, the result also has every key of the other keyring.
+    """
+    lead = max(other, default=-1) - max(preferred, default=-1)
+    newer, older = (other, preferred) if lead > 0 else (preferred, other)
+    if expiring or set(older.values()) <= set(newer.values()):
+        return newer
+    if not lead and set(newer.values()) <= set(older.values()):  # An interrupted `replace`.
+        return older
+    return merge_keyrings(newer, older)
 
 
 def merge_keyrings(local: Secrets, remote: Secrets) -> Secrets:

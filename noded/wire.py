@@ -6,7 +6,7 @@ only `AUTHORITY`, `JOIN` and `PUSH_MEMBERSHIP`.
 
 from __future__ import annotations
 
-from typing import TypeVar
+from typing import Annotated, TypeVar
 
 import msgspec
 
@@ -17,7 +17,7 @@ from ring.goal import Throttle
 
 OK = 0
 REFUSED = 1  # The body is an `ErrorReply`.
-REDIRECT = 2  # The body is the primary node's address.
+REDIRECT = 2  # The body is the address of the primary node or of a controller.
 BAD = 3
 
 STATUS = 1  # Returns a `NodeStatus` with the newest ring and list versions.
@@ -36,6 +36,10 @@ JOIN = 17
 # authenticates it.
 PUSH_MEMBERSHIP = 18
 HTTPS_CERTIFICATE = 40  # Returns the self-signed HTTPS certificate as PEM, or nothing without one.
+# With high availability, any controller serves these and the operations marked "primary only".
+AUTHORITY_KEY = 30  # Only for a caller that the list names as a controller. Returns the CA key.
+REMOVE_NODE = 31  # Takes a `RemoveRequest` and returns a `Removed`.
+ROTATE_KEYS = 32  # Takes a `RotateRequest` and returns the secrets, as `KEYS` does.
 
 T = TypeVar("T")
 
@@ -48,6 +52,7 @@ class NodeStatus(msgspec.Struct, array_like=True, frozen=True):
     roster: int
     throttle: Throttle = Throttle()
     keys: bytes = b""  # Empty if the node does not report its keys.
+    has_authority_key: bool = False
 
 
 class ErrorReply(msgspec.Struct, array_like=True, frozen=True):
@@ -76,6 +81,29 @@ class Readdressed(msgspec.Struct, array_like=True, frozen=True):
 
     roster: bytes
     ring: bytes
+
+
+class RemoveRequest(msgspec.Struct, array_like=True, frozen=True):
+    """The arguments of `noded.primary.remove`."""
+
+    name: str
+    lost: bool
+    accept_loss: bool
+    doubtful: tuple[int, ...]
+
+
+class Removed(msgspec.Struct, array_like=True, frozen=True):
+    """The IDs of a removed node's staged devices, and the signed list after the removal."""
+
+    staged: list[int]
+    roster: bytes
+
+
+class RotateRequest(msgspec.Struct, array_like=True, frozen=True):
+    """The arguments of `noded.key_rotation.rotate`."""
+
+    kind: str
+    keep_count: Annotated[int, msgspec.Meta(ge=3)]
 
 
 class JoinResponse(msgspec.Struct, array_like=True, frozen=True):

@@ -16,6 +16,7 @@ from __future__ import annotations
 import fcntl
 import mmap
 import os
+import time
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -47,6 +48,7 @@ LOCK_NAME = ".lock"
 FILE_MODE = 0o644
 
 EPOCHS_KEPT = 16
+LOCK_POLL_S = 0.02
 
 
 class RingStore:
@@ -240,21 +242,6 @@ class RingStore:
         write_durably(self.directory / DRAFT_NAME, encode_draft(draft), FILE_MODE)
         self.track_built_epochs()
 
-    def restore_returned(self, nodes: Collection[str]) -> bool:
-        """Add the devices of lost nodes that have returned back to the draft.
-
-        Returns:
-            True if `nodes` had any lost devices.
-
-        Raises:
-            Conflict: Another command is changing the ring.
-        """
-        if not any(device.node in nodes for device in self.draft().lost):
-            return False
-        with self.locked():
-            self.write_draft(self.draft().with_returned(nodes))
-        return True
-
     def goal(self) -> Goal | None:
         """Load the current goal, or None if no change is in progress.
 
@@ -289,8 +276,8 @@ class RingStore:
         write_durably(self.directory / THROTTLE_NAME, encode_throttle(throttle), FILE_MODE)
 
     @contextmanager
-    def locked(self) -> Iterator[None]:
-        """Hold the ring's exclusive writer lock.
+    def locked(self, wait_s: float = 0.0) -> Iterator[None]:
+        """Hold the ring's exclusive writer lock, blocking for at most `wait_s` to get it.
 
         Raises:
             Conflict: Another writer holds the lock.
@@ -299,12 +286,14 @@ class RingStore:
         if not self.directory.is_dir():
             raise self._no_ring()
         with (self.directory / LOCK_NAME).open("a") as lock:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise Conflict(
-                    "RingLocked", "another command is changing this ring; try again"
-                ) from None
+            for _ in range(1 + round(wait_s / LOCK_POLL_S)):
+                try:
+                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    break
+                except BlockingIOError:
+                    time.sleep(min(wait_s, LOCK_POLL_S))
+            else:
+                raise Conflict("RingLocked", "another command is changing this ring; try again")
             yield
 
 

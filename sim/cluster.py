@@ -197,7 +197,7 @@ class PrimaryNode:
         """Return the newest stored epoch."""
         return self.epoch
 
-    def publish(self, epoch: Epoch) -> None:
+    async def publish(self, epoch: Epoch) -> None:
         """Store a locally built epoch."""
         self.epoch = epoch
         self.published.append(epoch.number)

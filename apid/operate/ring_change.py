@@ -1,15 +1,16 @@
 """Ring changes by an operator: stage, plan, apply, throttle and roll back.
 
 Staged changes are stored next to the ring until they are applied. The running cloud then moves its
-data, one epoch at a time. All changes happen on the primary node. These functions block, because
-they access files and build rings.
+data, one epoch at a time. Without high availability, all changes happen on the primary node. These
+functions block, because they access files or the database, and build rings.
 """
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -19,6 +20,7 @@ from core.errors import Conflict, NotFound, Refused
 from core.installation import IDENTITY, RENAMING, Installation
 from core.real import check_writable, chown_to_owner, make_directory
 from core.rpc.mtls import Trust
+from noded.cluster_state import checkout
 from ring.device import Device
 from ring.draft import Draft
 from ring.epoch import Epoch
@@ -80,25 +82,29 @@ class RingPlan(NamedTuple):
         }
 
 
-def check_primary_node(installation: Installation) -> None:
-    """Raise Conflict if the ring cannot be changed from this node.
+@contextlib.contextmanager
+def _changed_ring(installation: Installation) -> Iterator[RingStore]:
+    """Yield the ring for a change, or raise Conflict if it cannot be changed from this node.
 
-    Only the primary node manages the ring. Changes are also rejected until an interrupted change of
-    the node's name or zone is completed.
+    Without high availability, only the primary node manages the ring. Changes are also rejected
+    until an interrupted change of the node's name or zone is completed.
     """
     if (installation.data / RENAMING).exists():
         raise Conflict(
             "Renaming", "a name or zone change was interrupted: run `ringstack up` to complete it"
         )
-    if not installation.exists or installation.config().cluster_listen is None:
-        return
-    primary = Trust(installation.identity).membership().keeper
-    if primary != installation.config().node:
-        raise Conflict(
-            "NotTheKeeper", f"the ring is managed on primary node {primary}: change it there"
-        )
+    if installation.exists and installation.config().cluster_listen is not None:
+        membership = Trust(installation.identity).membership()
+        if not membership.controllers and membership.keeper != installation.config().node:
+            raise Conflict(
+                "NotTheKeeper",
+                f"the ring is managed on primary node {membership.keeper}: change it there",
+            )
+    with checkout.change(installation) as state:
+        yield state.rings
 
 
+@checkout.retried
 def add_device(installation: Installation, requested: NewDevice, *, create: bool = False) -> Device:
     """Stage a new device.
 
@@ -107,9 +113,7 @@ def add_device(installation: Installation, requested: NewDevice, *, create: bool
     Raises:
         RingstackError: The device cannot be added.
     """
-    store = RingStore(installation.ring)
-    check_primary_node(installation)
-    with store.locked():
+    with _changed_ring(installation) as store:
         draft = store.draft()
         known = _known_devices(draft, store.current())
         address = requested.address or _next_address(installation, requested.node, draft.devices)
@@ -202,24 +206,23 @@ def device_id(draft: Draft, name_or_id: str) -> int:
     return matches[0]
 
 
+@checkout.retried
 def set_weight(installation: Installation, device: str, weight: float) -> None:
     """Stage a new weight for a device; 0 drains it."""
-    store = RingStore(installation.ring)
-    check_primary_node(installation)
-    with store.locked():
+    with _changed_ring(installation) as store:
         draft = store.draft()
         store.write_draft(draft.with_weight(device_id(draft, device), weight))
 
 
+@checkout.retried
 def remove_device(installation: Installation, device: str) -> None:
     """Stage the removal of a device, which the next epochs drain first."""
-    store = RingStore(installation.ring)
-    check_primary_node(installation)
-    with store.locked():
+    with _changed_ring(installation) as store:
         draft = store.draft()
         store.write_draft(draft.without_device(device_id(draft, device)))
 
 
+@checkout.retried
 def replace_device(
     installation: Installation, device: str, quorum: QuorumStatus, *, accept_loss: bool
 ) -> int:
@@ -229,9 +232,7 @@ def replace_device(
         NotFound: The device does not exist.
         Conflict: The device cannot be replaced in its current state.
     """
-    store = RingStore(installation.ring)
-    check_primary_node(installation)
-    with store.locked():
+    with _changed_ring(installation) as store:
         draft, current = store.draft(), store.current()
         old_id = device_id(draft, device)
         old = next((candidate for candidate in draft.devices if candidate.id == old_id), None)
@@ -278,7 +279,8 @@ def staged_ring(store: RingStore) -> Draft:
     A cloud that started with one or two devices has fewer replicas than usual. If a ring already
     exists, the draft raises the replica count as far as its devices allow.
 
-    If no draft is stored, return the current ring as a draft. Only the primary node stores one.
+    If no draft is stored, return the current ring as a draft. Without high availability, only
+    the primary node stores one.
     """
     current = store.current()
     if current is not None and not store.has_draft():
@@ -287,15 +289,14 @@ def staged_ring(store: RingStore) -> Draft:
     return draft if current is None else draft.with_max_replicas()
 
 
+@checkout.retried
 def discard_staged(installation: Installation) -> None:
     """Discard the ring changes that are staged but not yet applied.
 
     The draft ring is reset to the current ring. If a rebalance is in progress, the draft is reset
     to the ring that the rebalance will produce.
     """
-    store = RingStore(installation.ring)
-    check_primary_node(installation)
-    with store.locked():
+    with _changed_ring(installation) as store:
         draft, goal, current = store.draft(), store.goal(), store.current()
         if goal is not None:
             store.write_draft(goal.draft)
@@ -309,7 +310,10 @@ def plan(installation: Installation, live: ClusterState | None) -> RingPlan:
 
     `live` holds the device contents, or is None if the cloud is not running.
     """
-    store = RingStore(installation.ring)
+    return _plan(installation, RingStore(installation.ring), live)
+
+
+def _plan(installation: Installation, store: RingStore, live: ClusterState | None) -> RingPlan:
     draft, current = staged_ring(store), store.current()
     changes = build_changes(draft, _stable(current))
     return RingPlan(
@@ -317,6 +321,7 @@ def plan(installation: Installation, live: ClusterState | None) -> RingPlan:
     )
 
 
+@checkout.retried
 def apply(
     installation: Installation,
     live: ClusterState | None,
@@ -330,10 +335,8 @@ def apply(
     Raises:
         Conflict: `reviewed` is given and differs from the staged changes.
     """
-    store = RingStore(installation.ring)
-    check_primary_node(installation)
-    with store.locked():
-        planned = plan(installation, live)
+    with _changed_ring(installation) as store:
+        planned = _plan(installation, store, live)
         if reviewed is not None and list(reviewed) != planned.staged:
             raise Conflict(
                 "OtherChanges",
@@ -435,13 +438,12 @@ def _log_bytes(installation: Installation, device: Device) -> int | None:
     return sum(path.stat().st_size for path in segments) if segments else None
 
 
+@checkout.retried
 def set_throttle(
     installation: Installation, *, paused: bool | None = None, rate_bytes_s: int | None = None
 ) -> Throttle:
     """Change the rate limit of data movement, or pause it. None leaves a setting unchanged."""
-    store = RingStore(installation.ring)
-    check_primary_node(installation)
-    with store.locked():
+    with _changed_ring(installation) as store:
         old = store.throttle()
         new = Throttle(
             old.version + 1,
@@ -452,6 +454,7 @@ def set_throttle(
     return new
 
 
+@checkout.retried
 def abort_change(installation: Installation, now_us: int) -> None:
     """Roll back the ring change in progress and move the data back.
 
@@ -460,9 +463,7 @@ def abort_change(installation: Installation, now_us: int) -> None:
     Raises:
         Conflict: No ring change is in progress.
     """
-    store = RingStore(installation.ring)
-    check_primary_node(installation)
-    with store.locked():
+    with _changed_ring(installation) as store:
         goal, current = store.goal(), store.current()
         if goal is None or current is None:
             raise Conflict("NothingMoves", "no ring change is in progress")

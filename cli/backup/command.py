@@ -6,7 +6,6 @@ import asyncio
 import json
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,6 +19,7 @@ from cli.options import data_option, json_option
 from core.backup_status import STORE, configured_kinds
 from core.errors import Conflict, NotFound, Refused, RingstackError, describe
 from core.installation import Installation
+from noded import key_rotation
 from noded.backup import archive, recovery_key
 from noded.backup.archive import Manifest
 from noded.backup.contents import is_primary
@@ -28,6 +28,7 @@ from noded.backup.destinations import archive_names, open_destination
 from noded.backup.job import back_up, back_up_to_file
 from noded.backup.retention import NAME, archive_name
 from noded.backup.snapshot import check_integrity
+from noded.cluster_state.checkout import has_controllers
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 KEY_FILE_CHARS_MAX = 1 << 16
@@ -98,8 +99,11 @@ def show_key(data: Path, *, rotate: bool) -> None:
     """Print the recovery key, without which no archive can be restored."""
     installation = Installation(data)
     installation.config()
+    is_shared = has_controllers(installation) and is_primary(installation)
+    if has_controllers(installation) and not is_shared:
+        _progress("This key is only for this node's archives. Controller nodes share another key.")
     if rotate:
-        retired = recovery_key.rotate_key(installation, time.time_ns() // 1000)
+        retired = key_rotation.rotate_recovery_key(installation, is_shared=is_shared)
         _progress(f"Existing archives still need the previous key, which is now in {retired}.")
     click.echo(recovery_key.ensure_key(installation))
     recovery_key.mark_shown(installation)

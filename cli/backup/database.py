@@ -22,6 +22,8 @@ from noded.backup.snapshot import (
     service_tables,
     table_names,
 )
+from noded.cluster_state.cache import TOKENS
+from noded.cluster_state.tables import document
 
 CANCELLED = "The operation was cancelled, because the database was restored from a backup."
 # The tables with an operation status, and the column that explains a failure.
@@ -46,6 +48,8 @@ def cancel_operations(path: Path) -> list[str]:
                 jobs = snapshot.execute(f"SELECT kind, subject_id FROM {quoted(table)}")  # noqa: S608
                 cancelled += [f"{kind} of {subject_id}" for kind, subject_id in jobs]
                 snapshot.execute(f"DELETE FROM {quoted(table)}")  # noqa: S608
+            elif table == document.name:  # A join token may have been used since the backup.
+                snapshot.execute(f"UPDATE {table} SET body = NULL WHERE name = ?", (TOKENS,))  # noqa: S608
             elif table in STACK_TABLES:
                 snapshot.execute(
                     f"UPDATE {table} SET status = 'FAILED', {STACK_TABLES[table]} = ? "  # noqa: S608

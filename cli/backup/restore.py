@@ -36,9 +36,12 @@ from noded.backup.archive import Manifest
 from noded.backup.contents import is_primary, selected_files
 from noded.backup.create import copy_durably
 from noded.backup.recovery_key import mark_shown
+from noded.cluster_state.checkout import has_controllers
 from ring.store import local_devices
 
 Report = Callable[[str], None]
+
+ROTATIONS_MAX = 100_000  # More token key rotations than can follow a backup.
 
 
 @dataclass(frozen=True)
@@ -280,8 +283,12 @@ class Restore:
         make_directory(backup_directory(installation))
         write_durably(backup_directory(installation) / UNCHECKED_RESTORE, b"")
         with keyring.locked(installation.keys):
-            env = RealEnv()
-            keyring.replace(installation.keys, {n: env.random_bytes(KEY_BYTES) for n in (0, 1)})
+            env, number = RealEnv(), 1
+            if has_controllers(installation):  # The keyring with the highest number wins.
+                number = max(keyring.key_paths(installation.keys), default=0) + ROTATIONS_MAX
+            keyring.replace(
+                installation.keys, {n: env.random_bytes(KEY_BYTES) for n in (0, number)}
+            )
 
     def _read_marker(self) -> _Marker:
         try:

@@ -16,11 +16,10 @@ import yaml
 from cli.cloud.metrics_port import metrics_address
 from cli.cloud.public_address import uses_self_signed_certificate
 from cli.options import data_option
-from core.auth.metrics_token import current_token, rotate_token
+from core.auth.metrics_token import KIND, current_token
 from core.errors import Conflict, Refused, Unavailable
 from core.http.client import Client
 from core.installation import Config, Installation, host_of
-from core.real import RealEnv
 from core.runtime.daemon_state import DaemonState
 
 JOB = "ringstack"
@@ -74,11 +73,9 @@ def token(data: Path) -> None:
 @data_option
 def rotate(data: Path) -> None:
     """Replace the bearer token. Within seconds, all nodes reject the previous token."""
-    from cli.services.token_keys import require_primary_for_keys
+    from noded import key_rotation
 
-    installation = Installation(data)
-    require_primary_for_keys(installation)
-    rotate_token(installation, RealEnv())
+    key_rotation.rotate(Installation(data), KIND)
     click.echo("the token was replaced: give Prometheus the output of `ringstack metrics token`")
 
 

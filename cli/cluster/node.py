@@ -1,7 +1,8 @@
 """The `ringstack node` commands, which manage the machines of a cluster.
 
 To add a node, run `token` on a cluster node and `join` on the new machine. Then `ring plan` and
-`ring apply` on the primary node assign data to the new devices.
+`ring apply` assign data to the new devices. Without high availability, run those and `remove` on
+the primary node.
 
 `list` queries the state of every node, and `remove` removes a node permanently.
 """
@@ -42,8 +43,9 @@ from core.rpc.link import Link
 from core.rpc.membership import Member, Membership
 from core.rpc.mtls import MEMBERSHIP_FILE, Trust
 from core.shared_format import FormatState, check_release
-from noded import wire
-from noded.gossip import call_node
+from noded import controllers, wire
+from noded.cluster_state import checkout
+from noded.gossip import accept_membership, call_node
 from ring.store import RingStore
 
 RESPONSE_TIMEOUT_S = 3.0
@@ -73,11 +75,14 @@ def token(data: Path, *, as_json: bool, valid_minutes: int) -> None:
 
     installation = Installation(data)
     membership = primary.membership_of(installation)
-    if installation.config().node == membership.keeper:
+    address = primary_address(membership)
+    if membership.controllers:  # The primary node may be down.
+        controller = asyncio.run(controllers.find_controller(RealEnv(), installation))
+        address = controller.address.removeprefix("tls:")
+    if membership.controllers or installation.config().node == membership.keeper:
         text = primary.create_token(installation, RealEnv().wall_us(), valid_minutes * 60)
     else:
         text = asyncio.run(request_join_token(installation, membership, valid_minutes * 60))
-    address = primary_address(membership)
     if as_json:
         click.echo(json.dumps({"token": text, "address": address, "minutes": valid_minutes}))
         return
@@ -193,8 +198,9 @@ def join(
         print_ready(installation, began)
     elif packaged.is_packaged(data):
         click.echo("Start this node with: sudo systemctl enable --now ringstack")
-    click.echo("Next, on the primary node: ringstack ring plan, then apply.")
     membership = Trust(installation.identity).membership()
+    where = "any node" if membership.controllers else "the primary node"
+    click.echo(f"Next, on {where}: ringstack ring plan, then apply.")
     if len(membership.members) == 2:
         click.echo(
             f"With two nodes, the cloud still stops when {membership.keeper} is down. With "
@@ -319,7 +325,8 @@ def list_(data: Path, *, as_json: bool) -> None:
     )
     for row in rows:
         state = f"ring {row['ring']}" if row["up"] else "unreachable"
-        role = ", primary" if row["keeper"] else ", lost" if row["lost"] else ""
+        role = ", primary" if row["keeper"] else ", controller" if row["controller"] else ""
+        role += ", lost" if row["lost"] else ""
         click.echo(
             f"{row['name']:<{width}}  {row['address']:<24} {row['region']:>6} {row['zone']:>5} "
             f"{row['devices']:>7}  {state}{role}"
@@ -413,6 +420,16 @@ def check_servers(installation: Installation, name: str, *, lost: bool) -> str:
     return f"{text}: {advice}"
 
 
+def forward_removal(installation: Installation, request: wire.RemoveRequest) -> list[int]:
+    """Remove a node through a controller, and return the IDs of the staged devices."""
+    call = controllers.call_controller(
+        RealEnv(), installation, wire.REMOVE_NODE, wire.encode(request)
+    )
+    removed = wire.decode(asyncio.run(call), wire.Removed)
+    accept_membership(Trust(installation.identity), RingStore(installation.ring), removed.roster)
+    return removed.staged
+
+
 @node.command()
 @click.argument("name")
 @data_option
@@ -442,15 +459,19 @@ def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: boo
         )
     if accept_loss and not lost:
         raise click.UsageError("--accept-loss requires --lost.")
-    primary.require_primary(installation)
-    # Raises for an unknown node and for the primary node.
-    primary.membership_of(installation).without(name)
+    checkout.refresh(installation)
+    membership = primary.membership_of(installation)
+    if not membership.controllers:
+        primary.require_primary(installation)
+    primary.check_removable(membership, name, lost=lost)
     was_lost = any(device.node == name for device in RingStore(installation.ring).draft().lost)
     server_notice = check_servers(installation, name, lost=lost or was_lost)
     doubtful = rebalance.query_quorum(installation).resyncing if lost else set()
-    staged = primary.remove(
-        installation, name, lost=lost, accept_loss=accept_loss, doubtful=doubtful
-    )
+    request = wire.RemoveRequest(name, lost, accept_loss, tuple(doubtful))
+    if controllers.can_sign(installation, membership):
+        staged = primary.remove(installation, **msgspec.structs.asdict(request))
+    else:
+        staged = forward_removal(installation, request)
     removed = primary.membership_of(installation).member(name) is None
     if server_notice:
         click.echo(f"Note: {server_notice}.", err=True)
@@ -464,6 +485,8 @@ def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: boo
             f"Node {name} is marked as lost. If it returns intact, its devices are staged again;"
         )
         click.echo(f"after they have left the ring, `node remove {name}` removes it permanently.")
+        if name in membership.controllers:
+            click.echo(f"It is a controller: first run `ringstack ha replace {name} NEW_NODE`.")
     if staged:
         numbers = ", ".join(map(str, staged))
         click.echo(f"Its devices {numbers} leave the ring with the next `ringstack ring apply`.")

@@ -1,6 +1,6 @@
 """Changing the address at which other nodes reach this node.
 
-The primary node records the new address for the whole cluster.
+The primary node, or a controller, records the new address for the whole cluster.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from core.real import RealEnv, write_durably
 from core.rpc.link import Link, split_host
 from core.rpc.membership import Member, check_member
 from core.rpc.mtls import Trust
-from noded import wire
+from noded import controllers, wire
 from noded.gossip import accept_membership, call_node
 from ring.device import Device
 from ring.epoch import Epoch
@@ -147,7 +147,7 @@ def readdress(installation: Installation, address: str) -> None:
     """Change this node's cluster address to `address` (HOST:PORT), idempotently.
 
     Raises:
-        Conflict: This is the primary node, or the ring is changing.
+        Conflict: This is the primary node or a controller, or the ring is changing.
         Unavailable: The primary node does not respond.
     """
     config, trust = installation.config(), Trust(installation.identity)
@@ -160,8 +160,15 @@ def readdress(installation: Installation, address: str) -> None:
 
 
 def _primary_address(trust: Trust, config: Config) -> str:
-    """Return the primary node's address, or raise Conflict if this is the primary node."""
+    """Return the primary node's address, or raise Conflict on that node and on a controller."""
     membership = trust.membership()
+    if config.node in membership.controllers:
+        raise Conflict(
+            "Controller",
+            f"this is a controller node, and other nodes reach it at {config.cluster_listen}: "
+            "restore that address on this machine, or first move the role with `ringstack ha "
+            f"replace {config.node} NEW_NODE`",
+        )
     primary_member = membership.member(membership.keeper)
     if primary_member is None or primary_member.name == config.node:
         raise Conflict(
@@ -177,6 +184,11 @@ def _primary_address(trust: Trust, config: Config) -> str:
 async def _send_readdress(
     installation: Installation, trust: Trust, primary_address: str, address: str
 ) -> wire.Readdressed:
+    if trust.membership().controllers:
+        reply = await controllers.call_controller(
+            RealEnv(), installation, wire.READDRESS, wire.encode(address)
+        )
+        return wire.decode(reply, wire.Readdressed)
     link = Link(RealEnv(), primary_address, installation.secrets().cluster_key, trust=trust)
     try:
         if not await link.wait_up(RESPONSE_TIMEOUT_S):

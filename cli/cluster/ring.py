@@ -22,9 +22,10 @@ from apid.operate.ring_facts import staged_changes
 from cli.cloud.init_data_dir import node_name
 from cli.cluster import ring_view
 from cli.options import data_option, json_option
-from core.errors import Conflict, Refused
+from core.errors import Conflict, Refused, Unavailable
 from core.installation import Installation
 from core.real import make_directory
+from noded.cluster_state import checkout
 from ring.draft import Draft
 from ring.epoch import account_range_id, locate_key
 from ring.policy import Policy
@@ -176,6 +177,7 @@ def remove(data: Path, *, device: str) -> None:
 @json_option
 def plan(data: Path, *, as_json: bool) -> None:
     """Preview the data movement for the staged changes, in total and per device."""
+    _refresh(data)
     planned = ring_change.plan(Installation(data), _sample_cluster_state(data))
     if as_json:
         _print_json(planned.to_json())
@@ -244,6 +246,7 @@ def _follow(data: Path) -> None:
 @data_option
 def follow(data: Path) -> None:
     """Show the progress of the current rebalance."""
+    _refresh(data)
     _follow(data)
 
 
@@ -320,6 +323,7 @@ def status(data: Path, *, as_json: bool) -> None:
     """Show the epoch, placement quality, staged changes and under-replicated data."""
     from cli.cluster import rebalance
 
+    _refresh(data)
     store = _store(data)
     draft, newest = staged_ring(store), store.newest()
     reports = (
@@ -361,6 +365,7 @@ def status(data: Path, *, as_json: bool) -> None:
 )
 def show(data: Path, *, as_json: bool, staged: bool) -> None:
     """List the devices and the policies."""
+    _refresh(data)
     store = _store(data)
     draft, current = staged_ring(store), store.current()
     source = draft if staged or current is None else current
@@ -416,6 +421,14 @@ def _parse_key(text: str) -> bytes:
         return bytes.fromhex(text)
     except ValueError:
         raise Refused("InvalidKey", f"{text!r} is not hexadecimal") from None
+
+
+def _refresh(data: Path) -> None:
+    """Fetch the changes made on other nodes, or warn that the output may be outdated."""
+    try:
+        checkout.refresh(Installation(data))
+    except Unavailable:
+        click.echo("Note: the database is unavailable, so this may be outdated.", err=True)
 
 
 def _store(data: Path) -> RingStore:

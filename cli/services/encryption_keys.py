@@ -15,11 +15,10 @@ import click
 
 from cli.cluster.rebalance import query_cluster
 from cli.options import data_option, json_option
-from cli.services.token_keys import require_primary_for_keys
 from core.auth import keyring
 from core.errors import Conflict
 from core.installation import Installation
-from core.real import RealEnv
+from noded import key_rotation
 from proxy.encryption.envelope import DEFAULT_KEY_NAME
 from proxy.encryption.master_keys import (
     CLUSTER_KEY_VERSIONS_MAX,
@@ -69,10 +68,11 @@ def rotate(data: Path, name: str) -> None:
         click.echo(f"key {name} has {len(rotated_key.versions)} versions now")
         return
     installation = Installation(data)
-    require_primary_for_keys(installation)
     # Raises if the cloud has never started and so has no key.
     FileMasterKeys(installation.object_keys).current()
-    number = keyring.rotate(installation.object_keys, RealEnv(), CLUSTER_KEY_VERSIONS_MAX)
+    number = key_rotation.rotate(
+        installation, installation.object_keys.name, CLUSTER_KEY_VERSIONS_MAX
+    )
     click.echo(
         f"version {number} of the default master key is now active; older versions are retained"
     )

@@ -11,7 +11,6 @@ import click
 from cli.options import data_option, json_option
 from core.auth import keyring
 from core.installation import Installation
-from core.real import RealEnv
 
 
 @click.group("token-key")
@@ -34,24 +33,13 @@ def rotate(data: Path, *, keep: int) -> None:
     Running services on all nodes load the change within seconds. Tokens encrypted with a
     retained key stay valid.
     """
+    from noded import key_rotation
+
     installation = Installation(data)
-    require_primary_for_keys(installation)
-    primary = keyring.rotate(installation.keys, RealEnv(), keep)
+    primary = key_rotation.rotate(installation, installation.keys.name, keep)
     click.echo(
         f"key {primary} now encrypts tokens; {len(describe_keys(installation))} keys are retained"
     )
-
-
-def require_primary_for_keys(installation: Installation) -> None:
-    """Raise Refused unless this is the primary node or a standalone cloud.
-
-    Keys are rotated on that node and reach the other nodes automatically.
-    """
-    if installation.config().cluster_listen is not None:
-        # Imported here because it is slow to load and rarely needed.
-        from noded.primary import require_primary
-
-        require_primary(installation)
 
 
 @token_key.command("list")

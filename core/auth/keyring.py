@@ -14,7 +14,7 @@ import asyncio
 import fcntl
 import logging
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -179,25 +179,34 @@ def create(directory: Path, env: Env) -> None:
             replace(directory, {1: env.random_bytes(KEY_BYTES), 0: env.random_bytes(KEY_BYTES)})
 
 
-def rotate(directory: Path, env: Env, keep_count: int = KEYS_MAX) -> int:
-    """Promote the staged key, stage a new one and delete the oldest surplus keys.
+def update(
+    directory: Path, function: Callable[[Mapping[int, bytes]], Mapping[int, bytes]]
+) -> Mapping[int, bytes]:
+    """Replace the keys with a function of them, under the lock, and return the new keys."""
+    with locked(directory):
+        replace(directory, secrets := function(read(directory)))
+    return secrets
+
+
+def rotated(secrets: Mapping[int, bytes], env: Env, keep_count: int) -> dict[int, bytes]:
+    """Return a keyring with the staged key promoted, a new one staged and surplus keys deleted.
 
     Tokens encrypted with a deleted key are rejected from then on.
-
-    Returns:
-        The number of the new primary key.
     """
-    with locked(directory):
-        secrets = read(directory)
-        staged = secrets.pop(0, None)
-        # The previous rotation was interrupted.
-        if staged is None or staged in secrets.values():
-            staged = env.random_bytes(KEY_BYTES)
-        primary = max(secrets, default=0) + 1
-        for number in sorted(secrets)[: max(0, len(secrets) + 2 - keep_count)]:
-            del secrets[number]
-        replace(directory, secrets | {primary: staged, 0: env.random_bytes(KEY_BYTES)})
-    return primary
+    kept = dict(secrets)
+    staged = kept.pop(0, None)
+    # The previous rotation was interrupted.
+    if staged is None or staged in kept.values():
+        staged = env.random_bytes(KEY_BYTES)
+    primary = max(kept, default=0) + 1
+    for number in sorted(kept)[: max(0, len(kept) + 2 - keep_count)]:
+        del kept[number]
+    return kept | {primary: staged, 0: env.random_bytes(KEY_BYTES)}
+
+
+def rotate(directory: Path, env: Env, keep_count: int = KEYS_MAX) -> int:
+    """Apply `rotated` to a directory, and return the number of the new primary key."""
+    return max(update(directory, lambda secrets: rotated(secrets, env, keep_count)))
 
 
 def _encoded(secret: bytes) -> bytes:

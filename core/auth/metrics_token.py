@@ -8,6 +8,7 @@ That key is the cluster key until the first rotation, and then the key in `DATA/
 from __future__ import annotations
 
 import hmac
+from collections.abc import Mapping
 
 from core.auth import keyring
 from core.auth.token import KEY_BYTES
@@ -30,12 +31,9 @@ def current_token(installation: Installation) -> str:
     return hmac.digest(key, PURPOSE, "sha256").hex()
 
 
-def rotate_token(installation: Installation, env: Env) -> None:
-    """Replace the token. The previous token is rejected from then on."""
-    directory = installation.data / "keys" / KIND
-    with keyring.locked(directory):
-        number = max(keyring.key_paths(directory), default=0) + 1
-        keyring.replace(directory, {number: env.random_bytes(KEY_BYTES)})
+def rotated(secrets: Mapping[int, bytes], env: Env) -> dict[int, bytes]:
+    """Return the keyring of the next token. It lacks the previous key, whose token is rejected."""
+    return {max(secrets, default=0) + 1: env.random_bytes(KEY_BYTES)}
 
 
 def is_authorized(installation: Installation, authorization: bytes) -> bool:

@@ -1,13 +1,14 @@
 """The cluster's membership list, with its current and removed nodes. Pure.
 
-The primary node, which created the cloud, signs each version of the list. Other nodes forward it
-byte for byte, because a newer primary may add fields that they do not know. A removed name is
+The primary node, or any controller node, signs each version of the list. Other nodes forward it
+byte for byte, because a newer release may add fields that they do not know. A removed name is
 rejected forever and never reused.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -90,15 +91,43 @@ class Membership(msgspec.Struct, frozen=True):
         members = tuple(updated if existing.name == name else existing for existing in self.members)
         return msgspec.structs.replace(self, version=self.version + 1, members=members)
 
+    def with_controllers(self, controllers: Sequence[str], keeper: str) -> Membership:
+        """Return the next version of the list, with these controllers and this primary node.
+
+        Raises:
+            NotFound: A controller is unknown.
+            Refused: The primary node is not among the controllers.
+        """
+        for name in controllers:
+            if self.member(name) is None:
+                raise NotFound("UnknownNode", f"there is no node {name}")
+        if keeper not in controllers:
+            names = ", ".join(controllers)
+            raise Refused(
+                "NotController", f"primary node {keeper} must be one of the controllers ({names})"
+            )
+        return msgspec.structs.replace(
+            self,
+            version=self.version + 1,
+            keeper=keeper,
+            controllers=tuple(dict.fromkeys(controllers)),
+        )
+
     def without(self, name: str) -> Membership:
         """Return the next version of the list, with a node permanently removed.
 
         Raises:
             NotFound: The node is unknown.
-            Refused: The node is the primary.
+            Refused: The node is the primary node or a controller.
         """
         if self.member(name) is None:
             raise NotFound("UnknownNode", f"there is no node {name}")
+        if name in self.controllers:
+            raise Refused(
+                "Controller",
+                f"{name} is a controller node and cannot be removed: first move that role with "
+                f"`ringstack ha replace {name} NEW_NODE`",
+            )
         if name == self.keeper:
             raise Refused(
                 "Keeper",

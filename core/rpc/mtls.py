@@ -20,7 +20,7 @@ from core.rpc.membership import Membership, decode_signed
 log = logging.getLogger("ringstack.trust")
 
 AUTHORITY = "authority.crt"
-AUTHORITY_KEY = "authority.key"  # Only on the primary node.
+AUTHORITY_KEY = "authority.key"  # Only on the primary node and the controllers.
 CERTIFICATE = "node.crt"
 KEY = "node.key"
 MEMBERSHIP_FILE = "roster.json"

@@ -8,6 +8,7 @@ an archive holds. Only `ringstack backup key` prints the key, so that it reaches
 from __future__ import annotations
 
 import re
+import time
 from pathlib import Path
 
 from core.auth.keyring import locked
@@ -67,6 +68,35 @@ def rotate_key(installation: Installation, now_us: int) -> Path:
         write_durably(retired_path, f"{previous_key}\n".encode())
         _write_new_key(installation)
     return retired_path
+
+
+def retired_keys(installation: Installation) -> set[str]:
+    """Return the recovery keys that this node has replaced."""
+    return {read_key(path) for path in backup_directory(installation).glob("retired-*.key")}
+
+
+def adopt_key(installation: Installation, key: str, *, replaces: str, is_shown: bool) -> None:
+    """Install the key that the controllers share, unless the node's key is no longer `replaces`.
+
+    The replaced key is retained, because the node's earlier archives need it.
+    """
+    directory = backup_directory(installation)
+    with locked(directory):
+        if read_key(key_path(installation)) != replaces:
+            return
+        if key != replaces:
+            retired_path = directory / f"retired-{time.time_ns() // 1000}.key"
+            write_durably(retired_path, f"{replaces}\n".encode())
+            (directory / SHOWN_FILE).unlink(missing_ok=True)
+            write_durably(key_path(installation), f"{key}\n".encode())
+        if is_shown:
+            mark_shown(installation)
+
+
+def stamp(installation: Installation) -> tuple[bytes, bool]:
+    """Return a value that changes when the key is created, replaced or shown."""
+    path = key_path(installation)
+    return path.read_bytes() if path.exists() else b"", was_shown(installation)
 
 
 def _write_new_key(installation: Installation) -> None:

@@ -63,8 +63,9 @@ async def write(db: Connection, name: str, body: bytes | None, *, expected_versi
         )
     version = expected_version + 1
     if expected_version:
-        changes = {"version": version, "body": body}
-        await rows.update_where(db, document, changes, document.c.name == name)
+        await rows.update_where(
+            db, document, {"version": version, "body": body}, document.c.name == name
+        )
     else:
         await rows.insert(db, document, {"name": name, "version": version, "body": body})
     return version

@@ -46,8 +46,8 @@ class RingRepository(Protocol):
         """Return the newest published epoch."""
         ...
 
-    def publish(self, epoch: Epoch) -> None:
-        """Store an epoch durably, which puts it in force. May raise OSError or Conflict."""
+    async def publish(self, epoch: Epoch) -> None:
+        """Store an epoch durably, which puts it in force. May raise OSError or RingstackError."""
         ...
 
     def store(self, epoch: Epoch) -> None:
@@ -152,7 +152,7 @@ class Conductor:
             if next_epoch is None:
                 return progress._replace(idle=True)
             if not self._may_hold_more(epoch, next_epoch, tables):
-                self._publish(next_epoch)
+                await self._publish(next_epoch)
         return progress
 
     def _track_silence(self, epoch: Epoch, tables: Mapping[int, DeviceSummary]) -> None:
@@ -198,12 +198,12 @@ class Conductor:
             self._catch_up_epoch = epoch.number
         if not self._repository.paused:
             if self._should_revert(epoch, tables):
+                await self._publish(epoch.reverted())
                 self._catch_up = None
-                self._publish(epoch.reverted())
                 return self._progress(epoch, 0, movement(epoch, tables), tables)
             if not self._catch_up.waiting:
+                await self._publish(epoch.settled())
                 self._catch_up = None
-                self._publish(epoch.settled())
                 return self._progress(epoch, 0, movement(epoch, tables), tables)
             await self._catch_up.run()
         waiting = len(self._catch_up.waiting)
@@ -235,7 +235,7 @@ class Conductor:
         pause_s = 0.0 if epoch.joint and not waiting else pause_s_after(tables)
         return Progress(epoch.number, epoch.joint, waiting, remaining, silent, pause_s=pause_s)
 
-    def _publish(self, epoch: Epoch) -> None:
+    async def _publish(self, epoch: Epoch) -> None:
         """Publish and install the successor of the ring in force.
 
         Raises:
@@ -243,7 +243,7 @@ class Conductor:
         """
         if epoch.number != self._cluster.epoch.number + 1:
             raise Unavailable("OtherRing", f"epoch {epoch.number} is based on an outdated ring")
-        self._repository.publish(epoch)
+        await self._repository.publish(epoch)
         self._cluster.install(epoch)
         kind = "joint" if epoch.joint else "stable"
         log.info("published %s epoch %d", kind, epoch.number)

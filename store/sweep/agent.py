@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 
 from core.errors import RingstackError
+from ring.epoch import Epoch
 from store.capacity import CACHE_S, LOW_SPACE_DELAY_S, Capacity, announce_low_space
 from store.cluster import Cluster
 from store.repair.throttle import Throttle
@@ -27,46 +29,46 @@ URGENT_PAUSE_FACTOR = 3  # Urgent passes spend at most a quarter of the time sca
 RATE_BYTES_S = 8 * 1024 * 1024
 
 
-async def run_forever(cluster: Cluster, node: str) -> None:
+async def run_forever(cluster: Cluster, is_sweeper: Callable[[], bool]) -> None:
     """Run tombstone reclamation and blob garbage collection until cancelled.
 
-    Passes run only while this node has the ring's first device. One node is enough, and passes on
-    two nodes would only postpone each other.
+    Passes run only while `is_sweeper` returns True. One node is enough, and passes on two nodes
+    would only postpone each other.
     """
-    await asyncio.gather(
-        _tombstone_loop(cluster, node), _orphan_loop(cluster, node), _low_space_loop(cluster, node)
-    )
+    loops = (_tombstone_loop, _orphan_loop, _low_space_loop)
+    await asyncio.gather(*(loop(cluster, is_sweeper) for loop in loops))
 
 
-def _is_sweeper(cluster: Cluster, node: str) -> bool:
-    return cluster.epoch.devices[0].node == node
+def sweeping_node(epoch: Epoch, is_reachable: Callable[[str], bool]) -> str | None:
+    """Return the node of the ring's first device among the reachable nodes, or None."""
+    return next((device.node for device in epoch.devices if is_reachable(device.node)), None)
 
 
-async def _low_space_loop(cluster: Cluster, node: str) -> None:
+async def _low_space_loop(cluster: Cluster, is_sweeper: Callable[[], bool]) -> None:
     while True:
         await asyncio.sleep(CACHE_S)
-        if _is_sweeper(cluster, node):
+        if is_sweeper():
             await announce_low_space(cluster)
 
 
-async def _tombstone_loop(cluster: Cluster, node: str) -> None:
+async def _tombstone_loop(cluster: Cluster, is_sweeper: Callable[[], bool]) -> None:
     sweep = TombstoneSweep(cluster, Throttle(RATE_BYTES_S))
     while True:
         await asyncio.sleep(TOMBSTONES_EVERY_S * (0.75 + 0.5 * cluster.env.random()))
-        if not _is_sweeper(cluster, node):
+        if not is_sweeper():
             continue
         result = await sweep.run_pass()
         if result.names:
             log.info("%d tombstones were reclaimed", result.names)
 
 
-async def _orphan_loop(cluster: Cluster, node: str) -> None:
+async def _orphan_loop(cluster: Cluster, is_sweeper: Callable[[], bool]) -> None:
     sweep, capacity = OrphanSweep(cluster, Throttle(RATE_BYTES_S)), Capacity(cluster)
     loop = asyncio.get_running_loop()
     next_check_s = loop.time() + CHECK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
     while True:
         await asyncio.sleep(CACHE_S)
-        if not _is_sweeper(cluster, node):
+        if not is_sweeper():
             continue
         if await capacity.low_duration_s() is not None:
             await _collect_urgently(sweep, capacity)

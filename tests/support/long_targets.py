@@ -154,6 +154,10 @@ TARGETS = {
         "High availability: a lost primary node, a cold start, shared policies",
         "ha/test_lab.py",
     ),
+    "ha-roles": Target(
+        "The lease of the primary node, and cluster commands on every node",
+        "ha/test_primary_role.py",
+    ),
     "ha-settings": Target(
         "Policies, shared settings, activity and login links across nodes",
         "system/test_shared_settings.py",

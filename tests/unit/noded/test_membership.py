@@ -19,8 +19,9 @@ from core.rpc.node_key import node_key
 from noded import certificate_authority, device_cluster_record, primary, wire
 from noded.conductor import RingFiles
 from noded.gossip import accept_membership
-from noded.main import release_removed_devices, stage_returning_devices
+from noded.main import release_removed_devices
 from noded.primary import TOKEN_S
+from noded.role import Role
 from objectd.identity import DeviceIdentity
 from ring.file import decode_epoch, encode_epoch
 from ring.goal import Goal
@@ -173,13 +174,14 @@ def test_returning_lost_node_is_restored_to_the_ring(alpha: Installation, tmp_pa
     apply_draft(store)
     before = store.draft()
     primary.remove(alpha, "beta", lost=True)
-    assert stage_returning_devices(store, {"gamma"})
+    role = Role(RealEnv(), alpha, Trust(alpha.identity))
+    assert role.stage_returning_devices({"gamma"})
     assert len(store.draft().devices) == 3
     with store.locked():
         # The ring is locked, so this must be retried later.
-        assert not stage_returning_devices(store, {"beta"})
+        assert not role.stage_returning_devices({"beta"})
     for _ in range(2):
-        assert stage_returning_devices(store, {"beta"})
+        assert role.stage_returning_devices({"beta"})
         assert store.draft() == before
 
 
@@ -309,6 +311,9 @@ def test_messages_match_the_documentation() -> None:
             "AUTHORITY",
             "JOIN",
             "PUSH_MEMBERSHIP",
+            "AUTHORITY_KEY",
+            "REMOVE_NODE",
+            "ROTATE_KEYS",
         )
     }
     documented_fields = {name: (body, reply) for name, _, body, reply in rows}
@@ -335,7 +340,7 @@ def test_markers_of_devices_that_left_the_ring_are_deleted(alpha: Installation) 
 def test_goal_set_while_the_previous_one_completes_is_kept(alpha: Installation) -> None:
     """The process that sets a goal holds the ring lock until the goal is written."""
     store = RingStore(alpha.ring)
-    files = RingFiles(RealEnv(), store)
+    files = RingFiles(RealEnv(), alpha)
     store.write_goal(Goal(store.draft(), 0, 1, 1, 1))
     with store.locked(), pytest.raises(Conflict):
         asyncio.run(files.next_epoch())

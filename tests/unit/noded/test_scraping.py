@@ -7,7 +7,8 @@ import os
 
 import pytest
 
-from core.auth.metrics_token import current_token, rotate_token
+from core.auth import keyring
+from core.auth.metrics_token import KIND, current_token, rotated
 from core.errors import Unavailable
 from core.http.server import Request
 from core.installation import Installation, Secrets
@@ -106,7 +107,7 @@ def test_a_rotation_reaches_other_nodes_and_ends_the_previous_token(tmp_path) ->
     for _ in range(2):
         previous = current_token(primary)
         assert status_of(member, f"Bearer {previous}") == 200
-        rotate_token(primary, RealEnv())
+        keyring.update(primary.data / "keys" / KIND, lambda keys: rotated(keys, RealEnv()))
         SharedKeys(primary).merge(SharedKeys(member).read(), is_primary=True)
         SharedKeys(member).merge(SharedKeys(primary).read(), is_primary=False)
         for node in (primary, member):

@@ -1,0 +1,103 @@
+"""The duties of the primary node, which start and stop as the role moves between nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Coroutine, Iterable
+from typing import TYPE_CHECKING
+
+from core.env import Env
+from core.errors import RingstackError
+from core.installation import Installation
+from core.rpc.mtls import Trust
+from noded.cluster_state import checkout
+from noded.cluster_state.lease import FIRST_TERM, Fence
+from noded.controllers import update_authority_key_forever
+from ring.store import RingStore
+
+if TYPE_CHECKING:
+    from noded.cluster_state.election import Election
+
+log = logging.getLogger("ringstack.noded")
+
+POLL_S = 0.5
+
+Loops = Iterable[Coroutine[None, None, None]]
+
+
+class Role:
+    """Whether this node is the primary node. `trust` is None outside a cluster."""
+
+    def __init__(self, env: Env, installation: Installation, trust: Trust | None) -> None:
+        self._env = env
+        self._installation = installation
+        self._trust = trust
+        self._node = installation.config().node
+        self._election: Election | None = None
+
+    def fence(self) -> Fence | None:
+        """Return the lease that the primary node's commits require, or None on another node."""
+        membership = None if self._trust is None else self._trust.membership()
+        if membership is not None and membership.keeper != self._node:
+            return None
+        if membership is None or not membership.controllers:
+            return Fence(self._node, FIRST_TERM)
+        term = None if self._election is None else self._election.term
+        return None if term is None else Fence(self._node, term)
+
+    async def run_duties(self, duties: Callable[[Fence | None], Loops]) -> None:
+        """Run the loops that `duties` returns for the role, and replace them when it changes."""
+        while True:
+            fence = self.fence()
+            async with asyncio.TaskGroup() as group:
+                tasks = [group.create_task(duty) for duty in duties(fence)]
+                if self._trust is None:
+                    await asyncio.Event().wait()
+                while self.fence() == fence:  # noqa: ASYNC110 - a file
+                    await asyncio.sleep(POLL_S)
+                for task in tasks:
+                    task.cancel()
+            if (new_fence := self.fence()) is None:
+                log.info("this node has stopped the duties of the primary node")
+            else:
+                log.info("this node is the primary node, in term %d", new_fence.term)
+
+    async def follow_database(self, on_install: Callable[[], None]) -> None:
+        """Wait until high availability is enabled, then follow the rows and join the election."""
+        env, installation, trust = self._env, self._installation, self._trust
+        assert trust is not None
+        while not trust.membership().controllers:  # noqa: ASYNC110 - a file
+            await asyncio.sleep(POLL_S)
+        key_updates = asyncio.create_task(update_authority_key_forever(env, installation, trust))
+        try:
+            while not installation.config().database:  # noqa: ASYNC110 - a file
+                await asyncio.sleep(POLL_S)
+            from noded.cluster_state.election import Election  # Imports the database library.
+            from noded.cluster_state.follower import Follower
+
+            self._election = Election(env, installation, trust)
+            follower = Follower(installation, trust, on_install)
+            await asyncio.gather(key_updates, self._election.run_forever(), follower.run_forever())
+        finally:
+            key_updates.cancel()
+
+    def stage_returning_devices(self, nodes: set[str]) -> bool:
+        """Put the devices of nodes that were declared lost, but are back, into the staged ring.
+
+        The call blocks. Return False if it must be repeated, because staging failed or this is not
+        the primary node, which it may become.
+        """
+        if (fence := self.fence()) is None:
+            return False
+        rings = RingStore(self._installation.ring)
+        try:
+            if not (rings.has_draft() and any(lost.node in nodes for lost in rings.draft().lost)):
+                return True
+            with checkout.change(self._installation, fence) as state:
+                state.rings.write_draft(state.rings.draft().with_returned(nodes))
+        except (RingstackError, OSError) as error:
+            log.warning("failed to stage the returned devices: %s", error)
+            return False
+        log.warning("devices of nodes declared lost have returned: see `ringstack ring plan`")
+        return True
