@@ -20,10 +20,11 @@ from apid.services import SERVICES
 from authd.bootstrap import suspend_services
 from authd.resource import projects
 from core.errors import Conflict, RingstackError
-from core.installation import Installation, database_url
+from core.installation import Installation
 from core.sql import rows
 from core.sql.database import Database
 from core.sql.schema_upgrade import migrate, read_revisions
+from noded.database_cluster.record import reachable_url
 
 
 async def disable_services(database: Database, names: Collection[str]) -> list[str]:
@@ -66,7 +67,7 @@ def main() -> None:
     installation = Installation(arguments.data)
 
     async def run() -> None:
-        database = Database(database_url(installation, installation.config()))
+        database = Database(reachable_url(installation))
         try:
             project_ids = await disable_services(database, arguments.services)
             missed_deletions.record_projects(installation, arguments.services, project_ids)

@@ -36,6 +36,7 @@ COMMANDS = {
     "upgrade": ("cli.upgrade.command", "Show the progress of an upgrade, or prepare a rollback."),
     "node": ("cli.cluster.node", "Add, list, repair and remove cluster nodes."),
     "ring": ("cli.cluster.ring", "Manage storage devices, data placement and rebalancing."),
+    "ha": ("cli.ha.command", "Keep the APIs running when any one node fails."),
     "nat": ("cli.cloud.nat", "Enable or disable outbound NAT for guests."),
     "image": ("cli.services.image", "Import images from files, URLs and Simple Streams indexes."),
     "volume": (
@@ -73,7 +74,17 @@ SECTIONS = {
         "metrics",
         "demo",
     ),
-    "Cluster and storage": ("node", "ring", "backup", "upgrade", "fsck", "scrub", "sweep", "why"),
+    "Cluster and storage": (
+        "node",
+        "ring",
+        "ha",
+        "backup",
+        "upgrade",
+        "fsck",
+        "scrub",
+        "sweep",
+        "why",
+    ),
     "Services": ("image", "volume", "nat", "encryption-key", "token-key", "meter", "usage"),
     "Developer tools": ("check", "sim", "bench"),
 }

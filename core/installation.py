@@ -39,7 +39,7 @@ IDENTITY = "device.json"  # File at the root of each device.
 IDENTITY_VERSION_TABLE = "identity_version"
 NOT_FOR_DEVICES = frozenset(  # Subdirectories of the data directory that cannot hold devices.
     {"backup", "block", "compute", "devices", "identity", "keys", "known", "logs", "policy"}
-    | {"audit", "ring", "run", "scratch", "shared-settings", "tls"}
+    | {"audit", "ha", "ring", "run", "scratch", "shared-settings", "tls"}
 )
 
 T = TypeVar("T")

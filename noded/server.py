@@ -14,7 +14,7 @@ import msgspec
 from blockd.agent import wire as block_wire
 from core.auth import identity_wire
 from core.env import Env
-from core.errors import Forbidden, Refused, RingstackError, Unavailable
+from core.errors import Forbidden, Refused, RingstackError, Unavailable, describe
 from core.installation import Installation
 from core.rpc import service_wire
 from core.rpc.frame import Frame
@@ -55,6 +55,7 @@ class NodeServer:
         self._tasks: set[asyncio.Task[None]] = set()
         self._relays: set[asyncio.Task[None]] = set()
         self._operation_lock = asyncio.Lock()
+        self._database_lock = asyncio.Lock()
         key = installation.secrets().cluster_key
         self._identity = Link(env, installation.api_socket, key)
         self._block = Link(env, installation.block_socket, key)
@@ -100,6 +101,8 @@ class NodeServer:
             self._reply(connection, call, self._https_certificate)
         elif call.operation == wire.FORMATS:
             self._reply(connection, call, lambda: self._formats(connection.peer, call))
+        elif call.operation in wire.DATABASE_OPERATIONS:
+            _spawn(self._serve_database_cluster(connection, call), self._relays)
         elif call.operation in identity_wire.OPERATIONS:
             self._identity.start()
             self._relay(connection, call, self._identity, identity_wire.FAILED)
@@ -131,6 +134,28 @@ class NodeServer:
             self._start(connection, call, lambda: self._rotate_keys(peer, call))
         else:
             connection.reply(call, wire.BAD)
+
+    async def _serve_database_cluster(self, connection: ServerConnection, call: Frame) -> None:
+        from noded.database_cluster.server import DatabaseServer  # Few clouds need this.
+
+        def drop_connections() -> None:
+            for other in list(self.frames.connections):
+                if other.peer not in {None, self._config.node}:
+                    other.abort()
+
+        server = DatabaseServer(
+            self._env, self._installation, self._config, self._trust, self._database_lock
+        )
+        try:
+            body = bytes(call.body)
+            reply = await server.handle(call.operation, connection.peer, body, drop_connections)
+        except RingstackError as error:
+            reply_error(connection, call, error)
+        except Exception as error:
+            log.exception("operation %d failed", call.operation)
+            reply_error(connection, call, Unavailable("Failed", describe(error)))
+        else:
+            connection.reply(call, wire.OK, body=wire.encode(reply))
 
     @staticmethod
     def _relay(connection: ServerConnection, call: Frame, link: Link, failed: int) -> None:

@@ -35,6 +35,12 @@ JOIN = 17
 # No certificate needed. Takes a signed list for a node whose own may be older. The signature
 # authenticates it.
 PUSH_MEMBERSHIP = 18
+# The managed database cluster. `noded.database_cluster.messages` defines the bodies.
+DATABASE_INSPECT = 20  # Takes True for the role of a controller, and returns a `NodeReport`.
+DATABASE_HEALTH = 21  # Returns a `ControllerHealth`.
+DATABASE_ENROLL = 22  # Takes the caller's PEM public key, and returns an `Enrollment`.
+DATABASE_STEP = 23  # From the primary node or a controller only. Takes a `StepRequest`.
+DATABASE_OPERATIONS = range(20, 24)
 HTTPS_CERTIFICATE = 40  # Returns the self-signed HTTPS certificate as PEM, or nothing without one.
 # With high availability, any controller serves these and the operations marked "primary only".
 AUTHORITY_KEY = 30  # Only for a caller that the list names as a controller. Returns the CA key.

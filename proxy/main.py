@@ -69,6 +69,7 @@ async def serve(data: Path, number: int) -> None:
     )
     access = AccessLog()
     identity = await identity_link(installation, env, secrets)
+    identity.follow_service(installation)
     identity.start()
     masters = FileMasterKeys(installation.object_keys)
     archiving = ArchivingStore(store, env, propagation_s=CACHE_S)

@@ -32,7 +32,11 @@ FOREIGN_KEYS_QUERY = """
     SELECT conrelid::regclass::text, conname, pg_get_constraintdef(oid) FROM pg_constraint
     WHERE contype = 'f' AND connamespace = quote_ident(current_schema())::regnamespace"""
 # Conversions from the values of a snapshot, by PostgreSQL type.
-DECODERS: Mapping[str, Callable[[Any], object]] = {"boolean": bool, "double precision": float}
+DECODERS: Mapping[str, Callable[[Any], object]] = {
+    "boolean": bool,
+    "double precision": float,
+    "json": str,  # SQLite stores a JSON number as a number.
+}
 
 
 def cancel_operations(path: Path) -> list[str]:
@@ -105,7 +109,8 @@ def _create_tables(connection: sa.Connection, snapshot: sqlite3.Connection) -> N
 
 async def _load_rows(connection: Any, snapshot: sqlite3.Connection) -> None:
     tables = await service_tables(connection)
-    if unknown := sorted(set(table_names(snapshot)) - {SEQUENCES_TABLE, *tables}):
+    names = {name for name in table_names(snapshot) if not name.startswith("sqlite_")}
+    if unknown := sorted(names - {SEQUENCES_TABLE, *tables}):
         raise _newer_release(f"the table {unknown[0]}")
     # Without the foreign keys, the tables can be loaded in any order.
     foreign_keys = await connection.fetch(FOREIGN_KEYS_QUERY)
@@ -113,7 +118,7 @@ async def _load_rows(connection: Any, snapshot: sqlite3.Connection) -> None:
         await connection.execute(f"ALTER TABLE {table} DROP CONSTRAINT {quoted(name)}")
     for table, columns in tables.items():
         await connection.execute(f"DELETE FROM {quoted(table)}")  # noqa: S608 - rows of migrations
-        records = _decoded_rows(snapshot, table, columns)
+        records = decoded_rows(snapshot, table, columns)
         await connection.copy_records_to_table(table, records=records, columns=list(columns))
     for table, name, definition in foreign_keys:
         await connection.execute(f"ALTER TABLE {table} ADD CONSTRAINT {quoted(name)} {definition}")
@@ -121,9 +126,10 @@ async def _load_rows(connection: Any, snapshot: sqlite3.Connection) -> None:
         await connection.execute("SELECT setval(pg_get_serial_sequence($1, $2), $3)", *sequence)
 
 
-def _decoded_rows(
+def decoded_rows(
     snapshot: sqlite3.Connection, table: str, columns: Mapping[str, str]
 ) -> Iterator[list[object]]:
+    """Yield the rows of a SQLite table, converted to the PostgreSQL types in `columns`."""
     decoders = [DECODERS.get(data_type) for data_type in columns.values()]
     # SQLite would read an unqualified name of a missing column as a string.
     names = ", ".join(f"{quoted(table)}.{quoted(column)}" for column in columns)

@@ -147,12 +147,28 @@ def desired_config(desired: DesiredSettings) -> Config:
         "without": tuple(sorted(set(settings.without))),
         "from_environment": desired.keys_from_environment(),
     }
+    if base.database and base.cluster_listen:
+        with _naming(desired, "database"):
+            fields["database"] = _cluster_database(desired, base, settings)
     config = msgspec.structs.replace(base, **fields, **tables)
     if config.object_port == config.api_port != 0:
         labels = " and ".join(map(desired.label, ("object_port", "api_port")))
         raise Conflict("PortTaken", f"{labels} are both {config.api_port}")
     _check_storage_classes(desired, config)
     return config
+
+
+def _cluster_database(desired: DesiredSettings, applied: Config, settings: NodeSettings) -> str:
+    """Return the database URL. That of a managed database follows the node's directory and port."""
+    from noded.database_cluster.record import is_managed, managed_url
+
+    if not is_managed(applied.database):
+        return settings.database
+    if settings.database and not is_managed(settings.database):
+        raise Refused("Managed", "`ringstack ha` manages this cloud's database: remove the setting")
+    address = settings.cluster_listen or applied.cluster_listen
+    assert address is not None
+    return managed_url(desired.installation, address)
 
 
 def initial_devices(desired: DesiredSettings) -> tuple[str, ...]:

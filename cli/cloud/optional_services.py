@@ -30,14 +30,27 @@ def check_services_changeable(
             "node first, then start this node with --force-services",
         )
     if config.database and config.cluster_listen:
+        from noded.database_cluster.record import is_managed
         from noded.primary import membership_of
 
+        if is_managed(config.database):
+            raise Conflict(
+                "NotAlone",
+                "nodes that share a database must run the same services: change the setting on one "
+                "node at a time, and restart each with --force-services",
+            )
         if len(membership_of(installation).members) > 1:
             raise Conflict(
                 "NotAlone",
                 "nodes that share a database must run the same services: stop all nodes, change "
                 "the setting on each, and start each with --force-services, the primary node first",
             )
+
+
+def record_disabled(installation: Installation, names: Collection[str]) -> None:
+    """Record that the database is prepared for these disabled services."""
+    text = "".join(f"{name}\n" for name in sorted(names))
+    write_durably(installation.data / RECORD, text.encode())
 
 
 def apply_without(installation: Installation, without: tuple[str, ...]) -> None:
@@ -65,6 +78,6 @@ def apply_without(installation: Installation, without: tuple[str, ...]) -> None:
         if result.returncode:
             raise Conflict("NotDisabled", result.stderr.strip())
     if disabled != recorded:
-        write_durably(record, "".join(f"{name}\n" for name in sorted(disabled)).encode())
+        record_disabled(installation, disabled)
     if set(without) != set(config.without):
         installation.write_config(msgspec.structs.replace(installation.config(), without=without))

@@ -32,6 +32,7 @@ from cli.cloud.init_data_dir import (
     check_never_ran,
     device_paths,
 )
+from cli.cloud.optional_services import record_disabled
 from cli.cloud.up import option_values, print_ready, select_devices, start
 from cli.options import data_option, json_option, without_option
 from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
@@ -45,11 +46,13 @@ from core.rpc.mtls import MEMBERSHIP_FILE, Trust
 from core.shared_format import FormatState, check_release
 from noded import controllers, wire
 from noded.cluster_state import checkout
+from noded.database_cluster.record import is_managed, managed_url
 from noded.gossip import accept_membership, call_node
 from ring.store import RingStore
 
 RESPONSE_TIMEOUT_S = 3.0
 NODE_STARTUP_S = 10.0  # A node daemon starts listening shortly after `up` returns.
+ADMISSION_S = 45.0
 KEY_FILE = re.compile(r"[a-z]{1,32}/[0-9]{1,9}\Z")
 
 
@@ -187,6 +190,7 @@ def join(
     save_joined(desired)
     if not no_start and as_json:
         start(installation, detach=True)
+        wait_for_managed_database(installation)
     if as_json:
         url = object_url(config)
         facts = {"node": config.node, "staged_devices": len(paths), "object_url": url}
@@ -195,6 +199,7 @@ def join(
     click.echo(f"{config.node} joined the cluster; its {len(paths)} devices are staged.")
     if not no_start:
         start(installation, detach=True)
+        wait_for_managed_database(installation)
         print_ready(installation, began)
     elif packaged.is_packaged(data):
         click.echo("Start this node with: sudo systemctl enable --now ringstack")
@@ -206,6 +211,18 @@ def join(
             f"With two nodes, the cloud still stops when {membership.keeper} is down. With "
             "three, any one node can be down."
         )
+
+
+def wait_for_managed_database(installation: Installation) -> None:
+    """Give the controllers of a managed database some time to admit this new node."""
+    if not is_managed(installation.config().database):
+        return
+    from noded.database_cluster.inspection import supervised_daemons
+    from noded.database_cluster.packages import missing_packages
+
+    deadline = time.monotonic() + (0 if missing_packages(is_controller=False) else ADMISSION_S)
+    while supervised_daemons(installation).get("apid") and time.monotonic() < deadline:
+        time.sleep(0.2)
 
 
 def become_member(
@@ -278,13 +295,19 @@ def store_join_response(
     without = set(config.without) | (set(response.without) - {COMPUTE})
     if not response.database and is_remote_loopback(response.identity, config):
         without.add(COMPUTE)
+    database = response.database
+    if is_managed(database):
+        assert config.cluster_listen is not None
+        database = managed_url(installation, config.cluster_listen)
+        # The node reaches the database only after its start, and other nodes have prepared it.
+        record_disabled(installation, set(without) - {COMPUTE})
     installation.write(
         msgspec.structs.replace(
             config,
             installation=response.installation,
             region=response.region,
             domains=response.domains,
-            database=response.database,
+            database=database,
             identity="" if response.database else response.identity,
             without=tuple(sorted(without)),
         ),

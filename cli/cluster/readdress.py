@@ -67,6 +67,7 @@ def check_cluster_change(installation: Installation, config: Config) -> None:
     """Raise Conflict or Refused unless the node can take a new cluster address or link type."""
     old = installation.config()
     if _has_other_members(installation, old):
+        _check_not_controller(installation, old, config)
         if config.plain_links != old.plain_links:
             raise Conflict("NotAlone", "--plain-links cannot change after other nodes have joined")
         _primary_address(Trust(installation.identity), old)
@@ -82,6 +83,21 @@ def check_cluster_change(installation: Installation, config: Config) -> None:
         )
     # Validate now, so that the change cannot be rejected after it has started.
     _addresses(installation, config, current)
+
+
+def _check_not_controller(installation: Installation, old: Config, config: Config) -> None:
+    from noded.database_cluster.layout import controllers_of
+    from noded.database_cluster.record import read_record
+
+    record, membership = read_record(installation), Trust(installation.identity).membership()
+    is_controller = record is not None and old.node in controllers_of(record.cluster, membership)
+    if is_controller and config.cluster_listen != old.cluster_listen:
+        raise Conflict(
+            "IsController",
+            f"the database cluster reaches this controller at {old.cluster_listen}: restore that "
+            f"address. To change it, first run `ringstack ha replace {old.node} OTHER` on another "
+            "controller",
+        )
 
 
 def apply_new_address(installation: Installation) -> None:

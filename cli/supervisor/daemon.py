@@ -59,6 +59,9 @@ class DaemonSpec(NamedTuple):
             daemons that move data.
         stop_order: Among daemons of the same `order`, those with a lower value stop first.
         replays_log: If True, log recovery may take any time and does not block startup.
+        is_optional: If True, the node starts even if this daemon fails to start.
+        stop_timeout_s: The time between SIGTERM and SIGKILL.
+        database: The database URL, if the daemon must restart when the URL changes.
     """
 
     name: str
@@ -73,6 +76,9 @@ class DaemonSpec(NamedTuple):
         0
     )
     replays_log: bool = False
+    is_optional: bool = False
+    stop_timeout_s: float = STOP_TIMEOUT_S
+    database: str = ""
 
 
 class Daemon:
@@ -132,6 +138,8 @@ class Daemon:
             )
         os.close(writer)
         os.close(heartbeat_writer)
+        if self.stopping:  # `stop` ran before the process existed.
+            self._process.kill()
         self.state.pid = self._process.pid
         self.state.ready, self.state.starting = False, True
         self.state.waiting_for = ""
@@ -240,7 +248,7 @@ class Daemon:
         return await self._process.wait()
 
     async def stop(self) -> None:
-        """Send SIGTERM, and SIGKILL after `STOP_TIMEOUT_S` seconds."""
+        """Send SIGTERM, and SIGKILL after the spec's timeout."""
         self.stopping = True
         await self._terminate()
 
@@ -266,7 +274,7 @@ class Daemon:
         self._process.send_signal(signal.SIGCONT)
         self._process.terminate()
         try:
-            async with asyncio.timeout(STOP_TIMEOUT_S):
+            async with asyncio.timeout(self.spec.stop_timeout_s):
                 await self._process.wait()
         except TimeoutError:
             log.error("%s did not stop and was killed", self.spec.name)

@@ -20,6 +20,7 @@ import socket
 import sys
 import time
 from collections.abc import Coroutine
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -34,7 +35,7 @@ from cli.supervisor.backoff import after_exit
 from cli.supervisor.daemon import Daemon, DaemonSpec
 from core.auth.identity_address import locate_identity_service
 from core.backup_status import UNCHECKED_RESTORE, backup_directory
-from core.errors import Conflict, RingstackError
+from core.errors import Conflict, RingstackError, describe
 from core.installation import Installation
 from core.observability import log as logs
 from core.real import write_durably
@@ -49,6 +50,9 @@ log = logging.getLogger("ringstack.supervisor")
 BALLAST_INTERVAL_S = 2.0
 BACKLOG = 1024
 RING_POLL_S = 1.0
+SETTINGS_POLL_S = 0.5
+# The daemons that `ringstack ha` starts, stops or restarts on a running node.
+RELOADED = frozenset({"apid", "meterd", "noded", "haproxy", "etcd", "patroni"})
 
 
 class Supervisor:
@@ -59,33 +63,33 @@ class Supervisor:
         self.daemons = [Daemon(spec, installation) for spec in specs]
         self._stop = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
+        self._listeners: dict[str, socket.socket] = {}
 
-    def _listen(self) -> dict[str, socket.socket]:
-        """Open the public listening sockets, which the daemons inherit.
+    def _listen(self, daemons: list[Daemon]) -> None:
+        """Open the public listening sockets that these daemons inherit, unless they are open.
 
         The supervisor holds them, so a client that connects during a daemon restart is queued
         instead of getting "connection refused".
         """
         config = self._installation.config()
         ports = {"object": config.object_port, "api": config.api_port}
-        listeners: dict[str, socket.socket] = {}
-        for daemon in self.daemons:
+        listeners = self._listeners
+        for daemon in daemons:
             name = daemon.spec.listens
             if name in ports and name not in listeners:
                 listeners[name] = listener_at(config.listen, ports[name], BACKLOG)
         # Last, so that an automatic port cannot be one of the client ports.
-        if any(daemon.spec.listens == "metrics" for daemon in self.daemons):
+        if "metrics" in {daemon.spec.listens for daemon in daemons} - listeners.keys():
             listeners["metrics"] = open_metrics_listener(self._installation)
-        for daemon in self.daemons:
+        for daemon in daemons:
             daemon.listener = listeners.get(daemon.spec.listens)
-        return listeners
 
     async def run(self, ready_fd: int | None) -> int:
         """Start all daemons, keep them running until stopped, and return the exit status."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             loop.add_signal_handler(number, self._on_stop_signal)
-        listeners = self._listen()
+        self._listen(self.daemons)
         config = self._installation.config()
         self._spawn(self._maintain_ballast())
         self._spawn(self._monitor_hangs())
@@ -108,11 +112,12 @@ class Supervisor:
                 from cli.supervisor import shared_settings
 
                 self._spawn(shared_settings.follow(self._installation, self.daemons, config))
+                self._spawn(self._follow_settings())
             await self._stop.wait()
         for task in self._tasks:
             task.cancel()
         await self._stop_all()
-        for listener in listeners.values():
+        for listener in self._listeners.values():
             listener.close()
         self._installation.state_file.unlink(missing_ok=True)
         restore_owner(self._installation)
@@ -146,8 +151,9 @@ class Supervisor:
         for order in sorted({daemon.spec.order for daemon in selected}):
             group = [daemon for daemon in selected if daemon.spec.order == order]
             results = await asyncio.gather(*(daemon.start() for daemon in group))
+            failed = (daemon for daemon, ok in zip(group, results, strict=True) if not ok)
             # A late daemon that fails is restarted; it must not keep the others from starting.
-            if not all(results) and not late:
+            if not late and any(not daemon.spec.is_optional for daemon in failed):
                 return False
             if any(member.state.refused for member in group) and not any(
                 member.state.served for member in group
@@ -205,13 +211,49 @@ class Supervisor:
                 self._spawn(self._restart_on_exit(daemon))
             self._write_state()
 
+    async def _follow_settings(self) -> None:
+        """Start, stop and restart the `RELOADED` daemons as `ringstack ha` changes the node."""
+        from cli.supervisor.database_daemons import settings_stamp
+
+        applied, reported = None, ""
+        while True:
+            await asyncio.sleep(SETTINGS_POLL_S)
+            try:
+                if (stamp := settings_stamp(self._installation)) != applied:
+                    await self._reload(control_plane_specs(self._installation))
+                    is_current = stamp == settings_stamp(self._installation)
+                    applied, reported = stamp if is_current else None, ""
+            except (RingstackError, OSError) as error:
+                if reported != (reported := describe(error)):
+                    log.error("cannot apply the changed settings: %s", reported)
+
+    async def _reload(self, specs: list[DaemonSpec]) -> None:
+        current = [daemon for daemon in self.daemons if daemon.spec.name in RELOADED]
+        obsolete = [daemon for daemon in current if daemon.spec not in specs]
+        running = {daemon.spec for daemon in current}
+        added = [Daemon(spec, self._installation) for spec in specs if spec not in running]
+        self._listen(added)
+        for daemon in sorted(obsolete, key=lambda each: (-each.spec.order, each.spec.stop_order)):
+            log.info("stopping %s, because the settings have changed", daemon.spec.name)
+            await daemon.stop()
+            self.daemons.remove(daemon)
+        self.daemons += added
+        if obsolete or added:
+            self._write_state()
+        for daemon in added:
+            self._spawn(self._start_and_supervise(daemon))
+
+    async def _start_and_supervise(self, daemon: Daemon) -> None:
+        await daemon.start()
+        self._write_state()
+        await self._restart_on_exit(daemon)
+
     async def _start_late(self) -> None:
         """Start and supervise the daemons that startup does not wait for (`DaemonSpec.late`)."""
+        late = [daemon for daemon in self.daemons if daemon.spec.late]
         await self._start_all(late=True)
         self._write_state()
-        await asyncio.gather(
-            *(self._restart_on_exit(daemon) for daemon in self.daemons if daemon.spec.late)
-        )
+        await asyncio.gather(*map(self._restart_on_exit, late))
 
     async def _stop_all(self) -> None:
         stop_keys = [(-daemon.spec.order, daemon.spec.stop_order) for daemon in self.daemons]
@@ -239,6 +281,8 @@ class Supervisor:
                 await asyncio.sleep(restart.delay_s)
                 daemon.state.restarts += 1
             daemon.is_restarting = False
+            if daemon not in self.daemons or daemon.stopping:
+                return
             started = time.monotonic()
             try:
                 await daemon.start()
@@ -303,18 +347,35 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
         )
         for number in range(config.proxy_count)
     ]
-    if locate_identity_service(installation, config).here:
-        arguments = ("apid.main", "--data", data)
-        specs.append(DaemonSpec("apid", 1, arguments, listens="api", low_memory=True, stop_order=1))
-        arguments = ("meterd.main", "--data", data)
-        specs.append(DaemonSpec("meterd", 1, arguments, late=True, low_memory=True, stop_order=2))
-    specs.append(DaemonSpec("blockd", 1, ("blockd.agent.main", "--data", data), late=True))
-    arguments = ("noded.main", "--data", data)
-    specs.append(DaemonSpec("noded", 1, arguments, listens="metrics", late=True, low_memory=True))
+    *first, noded = control_plane_specs(installation)
+    blockd = DaemonSpec("blockd", 1, ("blockd.agent.main", "--data", data), late=True)
+    specs += [*first, blockd, noded]
     runs_agents = runs_guests(config.without) and installation.separate_agents() is None
     if runs_agents and not compute_prerequisites.missing_reason(installation.data):
         specs += agent_specs(installation)
-    unused = {entry.daemon for entry in SERVICES if entry.name in config.without}
+    return _enabled(specs, config.without)
+
+
+def control_plane_specs(installation: Installation) -> list[DaemonSpec]:
+    """Return the specs of the `RELOADED` daemons. The last one is that of the node daemon."""
+    config, data = installation.config(), str(installation.data)
+    specs, runs_apis = [], locate_identity_service(installation, config).here
+    if config.cluster_listen is not None:
+        from cli.supervisor.database_daemons import database_specs
+        from noded.database_cluster.api_pause import is_paused
+
+        specs += database_specs(installation, config)
+        runs_apis &= not is_paused(installation)
+    spec = partial(DaemonSpec, low_memory=True, database=config.database)
+    if runs_apis:
+        specs.append(spec("apid", 1, ("apid.main", "--data", data), listens="api", stop_order=1))
+        specs.append(spec("meterd", 1, ("meterd.main", "--data", data), late=True, stop_order=2))
+    specs.append(spec("noded", 1, ("noded.main", "--data", data), listens="metrics", late=True))
+    return _enabled(specs, config.without)
+
+
+def _enabled(specs: list[DaemonSpec], without: tuple[str, ...]) -> list[DaemonSpec]:
+    unused = {entry.daemon for entry in SERVICES if entry.name in without}
     return [spec for spec in specs if spec.name not in unused]
 
 

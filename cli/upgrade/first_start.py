@@ -153,7 +153,10 @@ def _stored_revisions(installation: Installation, database: str) -> dict[str, st
     Storage must start without the database. The API process repeats the check later.
     """
     if url := database or installation.config().database:
-        return asyncio.run(_postgresql_revisions(url))
+        from noded.database_cluster.record import is_managed
+
+        # The HAProxy of a managed database starts later.
+        return {} if is_managed(url) else asyncio.run(_postgresql_revisions(url))
     if not installation.database_file.exists():
         return {}
     # SQLAlchemy is avoided here, because importing it would slow down every start.

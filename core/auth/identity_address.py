@@ -7,10 +7,14 @@ node's daemon.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
+from core.errors import RingstackError
 from core.installation import Config, Installation
 from core.rpc.mtls import Trust
+
+if TYPE_CHECKING:
+    from core.rpc.link import Link
 
 
 class IdentityAddress(NamedTuple):
@@ -37,3 +41,19 @@ def locate_identity_service(installation: Installation, config: Config) -> Ident
     if primary is None or primary.name == config.node:
         return IdentityAddress(True, installation.api_socket, None)
     return IdentityAddress(False, primary.address, trust)
+
+
+def follow_identity_service(link: Link, installation: Installation) -> None:
+    """Make a link to another node's identity service locate the service at each connection.
+
+    `ringstack ha enable` starts the service on every node, and then closes the old connections.
+    """
+
+    def locate() -> str:
+        try:
+            return locate_identity_service(installation, installation.config()).address
+        except RingstackError:  # A damaged file must not end the reconnection attempts.
+            return link.address
+
+    if not link.is_local:
+        link.locate = locate

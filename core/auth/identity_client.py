@@ -17,11 +17,13 @@ from core.auth import identity_wire as wire
 from core.auth.access_rules import AccessRule
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
+from core.auth.identity_address import follow_identity_service
 from core.auth.key_cache import KeyCache
 from core.auth.keyring import Keyring, follow
 from core.auth.revocation import Revocation, RevocationList
 from core.env import Env
 from core.errors import Refused, Unavailable
+from core.installation import Installation
 from core.rpc.link import Link
 from core.rpc.mtls import Trust
 
@@ -56,6 +58,10 @@ class IdentityLink:
         self._tasks: list[asyncio.Task[None]] = []
         self._synced = asyncio.Event()
         self._purged_us = 0
+
+    def follow_service(self, installation: Installation) -> None:
+        """Connect to this node's own identity service, if the node later starts one."""
+        follow_identity_service(self._link, installation)
 
     def start(self) -> None:
         """Connect and start following revocations and key rotations."""

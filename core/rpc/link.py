@@ -336,6 +336,8 @@ class Link:
             None  # Loop time of the last disconnect, or of the first connection attempt.
         )
         self.on_other_epoch: Callable[[Link, int], None] | None = None
+        # Returns the address for the next connection, if the server can move.
+        self.locate: Callable[[], str] | None = None
         self._connection: LinkConnection | None = None
         self._pending: dict[int, Reply] = {}
         self._next_call = 0
@@ -402,6 +404,8 @@ class Link:
 
     async def _connect(self) -> LinkConnection:
         loop = asyncio.get_running_loop()
+        if self.locate is not None:
+            self.address = self.locate()
         kind, _, rest = self.address.partition(":")
         if kind == "unix":
             with short_path(rest) as path:

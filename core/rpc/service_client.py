@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from core.auth.identity_address import locate_identity_service
+from core.auth.identity_address import follow_identity_service, locate_identity_service
 from core.env import Env
 from core.errors import Unavailable
 from core.http.client import TIMEOUT_S, Reply
@@ -45,7 +45,9 @@ class ServiceLink:
         """Return a client for the API process of this machine's cloud."""
         endpoint = locate_identity_service(installation, installation.config())
         key = installation.secrets().cluster_key
-        return cls(env, endpoint.address, key, trust=endpoint.trust)
+        client = cls(env, endpoint.address, key, trust=endpoint.trust)
+        follow_identity_service(client._link, installation)
+        return client
 
     def close(self) -> None:
         """Close the connection."""

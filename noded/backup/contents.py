@@ -20,6 +20,7 @@ EXCLUDED = (
     *("audit", "ballast", "devices", "logs", "run", "scratch", "lost+found"),
     "cloud.db*",  # The archive holds a snapshot instead.
     *(".*.tmp", "*/.*.tmp", "*.age"),  # Unfinished writes, and other archives.
+    "ha/seats",  # The files of etcd and PostgreSQL.
     "upgrading",  # The backup before an upgrade holds the state without it.
     *("backup/status.json", "backup/lock", "backup/unchecked-restore", RESTORING),
     "identity/tokens.json",  # A join token that was used after the backup must stay invalid.

@@ -27,6 +27,7 @@ from noded.backup.archive import Manifest
 from noded.backup.contents import selected_files
 from noded.backup.recovery_key import ensure_key
 from noded.backup.snapshot import snapshot_postgresql, snapshot_sqlite, table_names
+from noded.database_cluster.record import is_managed, reachable_url
 from ring.store import local_devices
 
 log = logging.getLogger("ringstack.backup")
@@ -73,6 +74,7 @@ def staged_archive(
             created_us = time.time_ns() // 1000
             # The files follow the database, so that they include every key that a row needs.
             url = database_url or config.database
+            url = reachable_url(installation) if is_managed(url) else url
             database = _stage_database(installation, url, members / archive.DATABASE)
             _stage_files(installation, config, members)
             files = archive.describe_files(members)

@@ -1,0 +1,121 @@
+"""The report of `ringstack ha status`, which needs no database."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import msgspec
+
+from core.errors import RingstackError
+from core.installation import Installation
+from core.real import RealEnv
+from core.rpc.membership import Membership
+from core.rpc.mtls import Trust
+from noded import wire
+from noded.database_cluster.health import TIMEOUT_S, query_health
+from noded.database_cluster.messages import EXTERNAL, MANAGED, NodeReport
+from noded.database_cluster.node_client import NodeClient
+from noded.database_cluster.record import is_managed
+from noded.database_cluster.verdict import DEGRADED, HEALTHY, UNAVAILABLE
+
+DISABLED = "disabled"
+EXIT_STATUS = {HEALTHY: 0, DEGRADED: 1, UNAVAILABLE: 2, DISABLED: 3}
+Status = dict[str, Any]
+
+
+async def query_status(installation: Installation) -> Status:
+    """Return the document of `ha status --json`."""
+    config = installation.config()
+    membership = Trust(installation.identity).membership() if config.cluster_listen else None
+    status: Status = {
+        "verdict": DISABLED,
+        "problems": [],
+        "primary_node": membership.keeper if membership else config.node,
+        "database": MANAGED if is_managed(config.database) else EXTERNAL,
+        "database_primary": "",
+        "controllers": [],
+    }
+    if not config.database:
+        status["database"] = "sqlite"
+    if membership is None:
+        return status
+    if health := await query_health(RealEnv(), installation):
+        status |= {
+            "verdict": health.verdict,
+            "problems": list(health.problems),
+            "database_primary": health.database_primary,
+            "controllers": [
+                msgspec.structs.asdict(report) | {"lag_bytes": health.lag_bytes.get(report.name)}
+                for report in health.controllers
+            ],
+        }
+        if not membership.controllers:
+            status["verdict"] = DISABLED
+            status["problems"].append("`ringstack ha enable` has not finished: repeat it")
+    elif status["database"] == MANAGED:
+        problem = "this node has no database certificate yet: see `ringstack status`"
+        status |= {"verdict": UNAVAILABLE, "problems": [problem]}
+    elif membership.controllers:
+        status |= await _external_status(installation, membership)
+    return status
+
+
+async def _external_status(installation: Installation, membership: Membership) -> Status:
+    from apid.database_watch import probe
+    from core.sql.database import Database
+
+    client, database = NodeClient(RealEnv(), installation), Database(installation.config().database)
+
+    async def is_reachable(name: str) -> bool:
+        if (member := membership.member(name)) is None:
+            return False
+        try:
+            await client.call(member, wire.DATABASE_INSPECT, False, NodeReport, TIMEOUT_S)
+        except RingstackError:
+            return False
+        return True
+
+    names = membership.controllers
+    reachable = dict(zip(names, await asyncio.gather(*map(is_reachable, names)), strict=True))
+    problems = [f"node {name} is unreachable" for name in names if not reachable[name]]
+    verdict = DEGRADED if problems else HEALTHY
+    try:
+        if reason := await probe(database):
+            verdict, problems = UNAVAILABLE, [f"the database is unavailable: {reason}", *problems]
+    finally:
+        await database.close()
+    controllers = [{"name": name, "is_reachable": reachable[name]} for name in names]
+    return {"verdict": verdict, "problems": problems, "controllers": controllers}
+
+
+def format_status(status: Status) -> str:
+    """Return the table and the verdict for a result of `query_status`."""
+    if not status["controllers"] and not status["problems"]:
+        return "High availability is disabled; `ringstack ha enable` enables it."
+    width = max([len("controller"), *(len(row["name"]) for row in status["controllers"])])
+    rows = [("controller", "node", "etcd", "PostgreSQL", "lag")]
+    for row in status["controllers"]:
+        node = "up" if row["is_reachable"] else "unreachable"
+        if row["name"] == status["primary_node"]:
+            node += ", primary node"
+        etcd = role = lag = "-"
+        if row["is_reachable"] and "role" in row:
+            etcd = "leader" if row["is_etcd_leader"] else "follower"
+            etcd = etcd if row["has_etcd_quorum"] else "down"
+            role = row["role"] or "down"
+            lag = "-" if row["lag_bytes"] is None else f"{row['lag_bytes']:,} bytes"
+        rows.append((row["name"], node, etcd, role, lag))
+    lines = [
+        f"{row[0]:<{width}}  {row[1]:<25}  {row[2]:<8}  {row[3]:<10}  {row[4]}" for row in rows
+    ]
+    verdict = {
+        HEALTHY: "any one node may fail",
+        DEGRADED: "the APIs work, but may not survive another failure",
+        UNAVAILABLE: "the APIs cannot store changes",
+        DISABLED: "the control plane depends on the primary node",
+    }[status["verdict"]]
+    if status["database"] == EXTERNAL:
+        lines.append("The database is external; its own failover is not checked.")
+    lines.append(f"{status['verdict']}: {verdict}")
+    return "\n".join([*lines, *(f"  - {problem}" for problem in status["problems"])])

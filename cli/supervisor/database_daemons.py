@@ -1,0 +1,49 @@
+"""The daemons of the managed database cluster that a node runs. Only cluster nodes import this."""
+
+from __future__ import annotations
+
+import contextlib
+
+from cli.supervisor.daemon import DaemonSpec
+from core.installation import CONFIG, Config, Installation
+from core.rpc.mtls import MEMBERSHIP_FILE, Trust
+from noded.database_cluster.api_pause import is_paused
+from noded.database_cluster.layout import ETCD, HAPROXY, PATRONI, controllers_of
+from noded.database_cluster.record import is_managed, read_record, record_path
+
+STOP_TIMEOUT_S = 40.0  # Allows for a switchover, or for PostgreSQL's shutdown checkpoint.
+
+
+def database_specs(installation: Installation, config: Config) -> list[DaemonSpec]:
+    """Return the specs of HAProxy, etcd and Patroni, as far as this node runs them."""
+    record = read_record(installation)
+    names = [HAPROXY] if record or is_managed(config.database) else []
+    if record and record.seat:
+        membership = Trust(installation.identity).membership()
+        # A controller that was replaced while it was down still has its seat.
+        if config.node in controllers_of(record.cluster, membership):
+            names += [ETCD, PATRONI]  # `noded.database_cluster.programs` explains this stop order.
+    arguments = ("noded.database_cluster.main", "--data", str(installation.data))
+    return [
+        DaemonSpec(
+            name,
+            0,
+            (*arguments, name),
+            low_memory=True,
+            stop_order=position,
+            is_optional=True,
+            stop_timeout_s=STOP_TIMEOUT_S,
+        )
+        for position, name in enumerate(names)
+    ]
+
+
+def settings_stamp(installation: Installation) -> list[object]:
+    """Return a value that changes whenever `ringstack ha` may have changed the node's daemons."""
+    stamp: list[object] = [is_paused(installation)]
+    membership = installation.identity / MEMBERSHIP_FILE
+    for path in (installation.data / CONFIG, record_path(installation), membership):
+        with contextlib.suppress(FileNotFoundError):
+            status = path.stat()
+            stamp.append((status.st_ino, status.st_mtime_ns))
+    return stamp

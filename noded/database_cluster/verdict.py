@@ -1,0 +1,121 @@
+"""The health of the database cluster, derived from the reports of its controllers. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import msgspec
+
+HEALTHY, DEGRADED, UNAVAILABLE = "healthy", "degraded", "unavailable"
+PRIMARY, STANDBY = "primary", "standby"
+LAG_BYTES_MAX = 16 << 20  # One WAL segment.
+
+
+class ControllerHealth(msgspec.Struct, frozen=True):
+    """The state of one controller's etcd and PostgreSQL.
+
+    Attributes:
+        name: The node's name.
+        is_reachable: False if the node daemon did not respond. The other fields are then unknown.
+        problem: The reason why the node's daemons cannot run, if it is known.
+        has_etcd_quorum: True if the node's etcd has completed a read through a majority.
+        is_etcd_leader: True if the node's etcd is the Raft leader.
+        etcd_members: The names in etcd's member list. A member that has never started has its URL.
+        role: `PRIMARY`, `STANDBY`, or "" if PostgreSQL has neither role.
+        state: Patroni's state, such as "running", "streaming" or "creating replica".
+        timeline: PostgreSQL's timeline, which each failover raises.
+        wal_bytes: The WAL position that the server has written or replayed.
+        standbys: On the primary, the `sync_state` of each streaming standby by node name.
+    """
+
+    name: str
+    is_reachable: bool = True
+    problem: str = ""
+    has_etcd_quorum: bool = False
+    is_etcd_leader: bool = False
+    etcd_members: tuple[str, ...] = ()
+    role: str = ""
+    state: str = ""
+    timeline: int = 0
+    wal_bytes: int = 0
+    standbys: dict[str, str] = {}
+
+
+class Health(msgspec.Struct, frozen=True):
+    """The state of the database cluster.
+
+    Attributes:
+        verdict: `HEALTHY` if any controller may fail, `DEGRADED` if the database accepts writes but
+            a controller has a problem, or else `UNAVAILABLE`.
+        problems: One sentence for each problem.
+        database_primary: The node that runs the PostgreSQL primary, or "".
+        controllers: The controllers' reports.
+        lag_bytes: The replay lag of each standby, by node name.
+    """
+
+    verdict: str
+    problems: tuple[str, ...]
+    database_primary: str
+    controllers: tuple[ControllerHealth, ...]
+    lag_bytes: dict[str, int]
+
+    def is_working(self, name: str) -> bool:
+        """Return True if a controller votes in etcd and is the primary or a synchronous standby."""
+        reports = {report.name: report for report in self.controllers}
+        primary = reports.get(self.database_primary)
+        if primary is None or name not in reports or not reports[name].has_etcd_quorum:
+            return False
+        return name == primary.name or name in _synchronous_standbys(primary)
+
+
+def assess(controllers: Sequence[ControllerHealth]) -> Health:
+    """Return the health of a cluster, given one report for each controller."""
+    # A deposed primary can report its old role until it notices the failover.
+    primaries = [report for report in controllers if report.role == PRIMARY]
+    primary = max(primaries, key=lambda report: report.timeline, default=None)
+    lag_bytes = {
+        report.name: max(0, primary.wal_bytes - report.wal_bytes)
+        for report in controllers
+        if primary is not None and report.role == STANDBY
+    }
+    names = sorted(report.name for report in controllers)
+    problems = [
+        problem
+        for report in controllers
+        for problem in _problems_of(report, primary, lag_bytes.get(report.name, 0))
+    ]
+    members = next((report.etcd_members for report in controllers if report.has_etcd_quorum), ())
+    if members and sorted(members) != names:
+        problems.append(f"the members of etcd are {', '.join(members)}, not {', '.join(names)}")
+    verdict = DEGRADED if problems else HEALTHY
+    if primary is None:
+        verdict = UNAVAILABLE
+        problems.insert(0, "no reachable controller runs the PostgreSQL primary")
+    elif not _synchronous_standbys(primary):
+        verdict = UNAVAILABLE
+        problems.insert(0, "writes wait, because PostgreSQL has no synchronous standby")
+    primary_name = "" if primary is None else primary.name
+    return Health(verdict, tuple(problems), primary_name, tuple(controllers), lag_bytes)
+
+
+def _synchronous_standbys(primary: ControllerHealth) -> list[str]:
+    return [name for name, state in primary.standbys.items() if state in {"quorum", "sync"}]
+
+
+def _problems_of(
+    report: ControllerHealth, primary: ControllerHealth | None, lag_bytes: int
+) -> list[str]:
+    name = report.name
+    if not report.is_reachable:
+        return [f"node {name} is unreachable"]
+    if report.problem:
+        return [f"node {name}: {report.problem}"]
+    problems = [] if report.has_etcd_quorum else [f"etcd on node {name} is down or has no quorum"]
+    if not report.role:
+        problems.append(f"PostgreSQL on node {name} is not ready ({report.state})")
+    elif primary is not None and report is not primary:
+        if name not in _synchronous_standbys(primary):
+            problems.append(f"PostgreSQL on node {name} is not a synchronous standby")
+        elif lag_bytes > LAG_BYTES_MAX:
+            problems.append(f"PostgreSQL on node {name} is {lag_bytes >> 20} MiB behind")
+    return problems
