@@ -62,6 +62,7 @@ EXAMPLE_ARGUMENTS = {
     "ha": "status",
     "ha enable": "--controllers node1,node2,node3",
     "ha install": "",
+    "ha keepalived": "--address 192.0.2.10/24 --interface eth0",
     "ha replace": "node2 node4",
     "ha status": "--json",
     "ha switchover": "node2",

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 import click
 
+from cli.ha.keepalived import keepalived
 from cli.options import data_option, json_option
 from core.errors import Refused, RingstackError
 from core.installation import Installation
@@ -31,6 +32,9 @@ def ha() -> None:
 
     See docs/operations/high-availability.md.
     """
+
+
+ha.add_command(keepalived)
 
 
 @ha.command("install")
@@ -89,7 +93,7 @@ def _print_next_steps(installation: Installation) -> None:
         warnings = [f"the check failed ({error.message}): run `ringstack doctor`"]
     click.echo("Every node now serves the APIs. Next steps:")
     click.echo("  - Check the cluster with `ringstack ha status`.")
-    click.echo("  - Give clients one address that survives a node, such as a virtual IP.")
+    click.echo("  - Give clients one address that survives a node: see `ringstack ha keepalived`.")
     click.echo("  - Create a backup with `ringstack backup create`.")
     for warning in warnings:
         click.echo(f"  - Floating IPs: {warning}.")

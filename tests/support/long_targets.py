@@ -162,6 +162,10 @@ TARGETS = {
         "Policies, shared settings, activity and login links across nodes",
         "system/test_shared_settings.py",
     ),
+    "ha-clients": Target(
+        "High availability: the catalog, the virtual IP and floating IPs",
+        "ha/test_clients.py ha/test_floating_ips.py",
+    ),
     "backup": Target("Backup and restore of real clouds", "operations/test_backup.py"),
     "upgrade": Target("Upgrades and rollbacks of real clouds", "operations/test_upgrade.py"),
     "monitoring": Target(
