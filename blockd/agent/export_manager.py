@@ -152,6 +152,9 @@ class ExportManager:
         discarded with the attachment, because they were never acknowledged as durable.
         """
         async with self._lock:
+            relay = self._relays.get(name)
+            if self._server.client_count(name) or (relay is not None and relay.has_clients):
+                self._server.fence_marks.add(name)  # A guest loses a disk that it still uses.
             if name in self._relay_calls:
                 await self._close_relay(name)
             else:
@@ -203,6 +206,7 @@ class ExportManager:
             if self._relay_calls.get(call.name) != call:
                 await self._close_relay(call.name)
                 self._save_state(relays={**self._relay_calls, call.name: call})
+            self._server.fence_marks.remove(call.name)
             socket = self._server.socket(call.name)
             if call.name not in self._relays:
                 secret = self.secret(call.name)
@@ -351,8 +355,13 @@ class ExportManager:
         try:
             await self._serve(call, may_reattach=False)
         except (NotFound, Conflict) as error:
-            log.warning("%s is no longer exported: %s", call.name, error.message)
+            self._record_loss(call.name, error)
             self._remove_record(call)
+
+    def _record_loss(self, name: str, error: RingstackError) -> None:
+        log.warning("%s is no longer exported: %s", name, error.message)
+        if error.code == "AttachedElsewhere":
+            self._server.fence_marks.add(name)
 
     async def watch(self) -> None:
         """Periodically close the exports of volumes that were deleted or attached elsewhere."""
@@ -397,7 +406,7 @@ class ExportManager:
             return
         for call in [self._open_calls[name] for name in sorted(shared.export_names)]:
             if lost is not None:
-                log.warning("%s is no longer exported: %s", call.name, lost.message)
+                self._record_loss(call.name, lost)
                 await self._close_export(call.name)
                 continue
             await self._server.remove(call.name)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import logging
 from collections.abc import Awaitable, Callable, Sequence
@@ -186,13 +187,33 @@ class DaemonExports:
             return Unavailable("NoNode", f"node {self._node} does not respond")
         return Unavailable("NoBlockDaemon", "the block daemon of this node cannot be reached")
 
+    async def _request(self, operation: int, head: bytes) -> Frame:
+        """Send a call, and raise Unavailable if the remote node stops responding altogether.
+
+        The kernel of a hung node keeps its connections open, so only a new handshake shows whether
+        the node is frozen or the call is slow.
+        """
+        link = self._link
+        if not self._node:
+            return await link.request(operation, 0, head)
+        request = asyncio.ensure_future(link.request(operation, 0, head))
+        try:
+            while not (await asyncio.wait([request], timeout=CONNECT_TIMEOUT_S))[0]:
+                probe = Link(link.env, link.address, link.key, trust=link.trust)
+                with contextlib.closing(probe):
+                    if not await probe.wait_up(CONNECT_TIMEOUT_S) and not request.done():
+                        raise self._daemon_unavailable()
+            return request.result()
+        finally:
+            request.cancel()
+
     async def _call(self, operation: int, call: msgspec.Struct | None) -> bytes:
         head = b"" if call is None else msgspec.msgpack.encode(call)
         try:
             async with asyncio.timeout(CALL_TIMEOUT_S):
                 if not self._link.up and not await self._link.wait_up(CONNECT_TIMEOUT_S):
                     raise self._daemon_unavailable()
-                frame = await self._link.request(operation, 0, head)
+                frame = await self._request(operation, head)
         except TimeoutError:
             raise Unavailable("NoBlockDaemon", "the block daemon does not respond") from None
         if frame.status == wire.OK:

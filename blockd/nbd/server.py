@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import NamedTuple, cast
 
 from blockd.nbd.export import Export
+from blockd.nbd.fence_marks import FenceMarks
 from blockd.nbd.negotiation import ExportOffer, NegotiatedOptions, Negotiation
 from blockd.nbd.psk import Psk, psk_context
 from blockd.nbd.transmission import Transmission
@@ -82,6 +83,7 @@ class NbdServer:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        self.fence_marks = FenceMarks(directory)
         self._exports: dict[str, Export] = {}
         self._listeners: dict[str, asyncio.Server] = {}
         self._tcp_servers: list[asyncio.Server] = []
@@ -108,6 +110,7 @@ class NbdServer:
 
     async def add(self, export: Export) -> Path:
         """Start serving an export and return the path of its socket."""
+        self.fence_marks.remove(export.name)
         self._exports[export.name] = export
         self._sessions.setdefault(export.name, set())
         path = self.socket(export.name)

@@ -103,20 +103,29 @@ async def open_export(
         if attachment_row["id"] == row["id"] and (node_of(attachment_row) or api_node) != node:
             await close_export(service, attachment_row)
     volume_info = await service.volumes.describe(volume["engine_id"])
+    # If this process was paused, `volume_info` may name the writer of a later attachment.
+    if (current_row := await _current_row(service, row)) is None:
+        raise NotFound("Over", f"attachment {row['id']} has ended")
+    if migration_target_of(row) not in {"", migration_target_of(current_row)}:
+        raise Unavailable("Late", f"the migration of attachment {row['id']} has ended")
     info = await service.nodes.exports(node).open(
         volume["engine_id"], row["id"], read_only=read_only, limits=limits, after=volume_info.writer
     )
     if host_node == host and host_node != node:
         socket = (await service.nodes.exports(host_node).relay(row["id"], info)).unix_socket
         info = msgspec.structs.replace(info, unix_socket=socket, via=host_node)
-    async with service.database.read() as db:
-        current_row = await rows.by_id(db, table, row["id"])
+    current_row = await _current_row(service, row)
     if current_row is None or current_row["status"] == AttachmentEvent.EXPIRED.value.to:
         # A concurrent detach may have tried to close the export before it existed.
         for name in {host_node, node}:
             await _close_on_node(service, name, row["id"])
         raise NotFound("Over", f"attachment {row['id']} has ended")
     return info
+
+
+async def _current_row(service: Service, row: AttachmentRow) -> AttachmentRow | None:
+    async with service.database.read() as db:
+        return await rows.by_id(db, attachment_table, row["id"])
 
 
 async def close_export(service: Service, row: AttachmentRow, host: str = "") -> None:
@@ -129,7 +138,8 @@ async def close_export(service: Service, row: AttachmentRow, host: str = "") -> 
     guests can write. The node's daemon releases the volume when it detects the fence.
 
     Raises:
-        Unavailable: The node is up but its block daemon is unreachable.
+        Unavailable: The node is up but its block daemon is unreachable, or the volume's writer
+            changed during the call.
     """
     via = _connection_field(row["connection"], "via")
     if via:
@@ -148,12 +158,20 @@ async def close_export(service: Service, row: AttachmentRow, host: str = "") -> 
         return
     async with service.database.read() as db:
         volume = await rows.by_id(db, volume_table, row["volume_id"])
-    if volume is not None:
-        log.warning("forcibly detaching volume %s from a node: %s", volume["id"], reason)
-        info = await service.volumes.describe(volume["engine_id"])
-        fencing_disk = await service.volumes.attach(info.id, f"{FENCING_OWNER} after {info.writer}")
-        await fencing_disk.close()
-        await _clear_connections(service, volume["id"], node)
+    if volume is None:
+        return
+    info = await service.volumes.describe(volume["engine_id"])
+    # Another process may have fenced the node and connected a new writer meanwhile. It changes this
+    # row first, so an unchanged row proves that `info` does not name the new writer.
+    current_row = await _current_row(service, row)
+    if current_row is None or (row["connection"] and not current_row["connection"]):
+        return
+    if current_row["connection"] != row["connection"]:
+        raise Unavailable("Late", f"attachment {row['id']} has been connected again")
+    log.warning("forcibly detaching volume %s from a node: %s", volume["id"], reason)
+    owner = f"{FENCING_OWNER} after {info.writer}"
+    await (await service.volumes.attach(info.id, owner, info.writer)).close()
+    await _clear_connections(service, volume["id"], node)
 
 
 async def _clear_connections(service: Service, volume_id: str, node: str) -> None:

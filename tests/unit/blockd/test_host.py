@@ -122,6 +122,12 @@ def test_export_is_dropped_when_volume_is_attached_elsewhere(tmp_path: Path) -> 
         await node.host.drop_lost()
         assert await a.gone()
         assert [row.name for row in node.host.rows()] == ["b", "view"]
+        assert node.server.fence_marks.names() == {"a"}
+        await node.host.open(OpenCall("a", "v"))
+        await node.client("b")
+        for name in ("a", "b"):
+            await node.host.close(name)
+        assert node.server.fence_marks.names() == {"b"}  # Only `b` was closed while in use.
 
     on_node(tmp_path, work)
 

@@ -3,16 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from pathlib import Path
 
 import pytest
 
+from blockd.agent import rpc
 from blockd.contract import Limits
 from blockd.operations.stale_exports import close_stale
 from blockd.volume_api import VolumeAPI
+from core.errors import NotFound, Unavailable
+from core.real import RealEnv
+from core.rpc.frame import Frame
+from core.rpc.link import FrameServer
 from tests.support.block_harness import BlockStorageHarness
 from tests.unit.blockd.test_attachments import attach, status
 from tests.unit.blockd.test_snapshots import create_group
-from volume.contract import Fenced
+from volume.contract import Fenced, VolumeInfo
 
 
 def attach_to_host(site: BlockStorageHarness, volume: str, host: str) -> dict:
@@ -104,6 +111,59 @@ def test_multiattach_volume_fails_over_when_its_node_dies(
     for attachment in (first, second):
         opened = site.run(api.open_export(attachment["id"], "node1", "vdb"))
         assert opened["connection"]["data"]["node"] == "node1"
+
+
+@pytest.mark.parametrize("operation", ["open", "close"])
+@pytest.mark.parametrize("pause", ["before", "after"])
+def test_paused_api_process_does_not_fence_the_new_writer(
+    site: BlockStorageHarness, monkeypatch: pytest.MonkeyPatch, operation: str, pause: str
+) -> None:
+    """Another process moves the volume while this one is paused around its read of the writer."""
+    beta = site.nodes.add("beta")
+    volume = site.make("volume", size=1)["id"]
+    old_id, api = attach_to_host(site, volume, "beta")["id"], VolumeAPI(site.service)
+    describe = site.service.volumes.describe
+
+    async def describe_and_move(volume_id: str) -> VolumeInfo:
+        monkeypatch.undo()
+        earlier, beta.down = await describe(volume_id), True
+        await api.close_export(old_id)
+        async with site.database.write() as db:
+            new_id = await api.attachment_replace(db, old_id)
+        await api.open_export(new_id, "node1", "vda")
+        beta.down = False
+        return earlier if pause == "after" else await describe(volume_id)
+
+    monkeypatch.setattr(site.service.volumes, "describe", describe_and_move)
+    beta.down = operation == "close"
+    with contextlib.suppress(NotFound):
+        site.run(api.close_export(old_id) if beta.down else api.open_export(old_id, "beta", "vda"))
+    assert site.run(describe(volume)).owner == "node node1"
+
+
+def test_call_to_a_hung_node_fails_although_its_connection_stays_open(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def call() -> None:
+        env, address = RealEnv(), f"unix:{tmp_path}/node.sock"
+        calls: list[Frame] = []
+
+        def hang(_: object, frame: Frame) -> None:
+            calls.append(frame)
+            (tmp_path / "node.sock").unlink()
+
+        server = FrameServer(env, b"k" * 32, hang)
+        await server.listen(address)
+        exports = rpc.DaemonExports(env, address, b"k" * 32, node="beta")
+        assert await exports._link.wait_up(5)
+        monkeypatch.setattr(rpc, "CONNECT_TIMEOUT_S", 0.05)
+        with pytest.raises(Unavailable) as caught:
+            await exports.close("a")
+        assert (caught.value.code, len(calls)) == ("NoNode", 1)
+        exports.stop()
+        server.close()
+
+    asyncio.run(call())
 
 
 def test_group_snapshot_across_nodes_is_consistent(site: BlockStorageHarness) -> None:
