@@ -98,6 +98,14 @@ def is_guest(port: Port, host: str) -> bool:
     )
 
 
+class StalePort(msgspec.Struct, frozen=True, order=True):
+    """A port that its former host has not removed yet. `tunnel_address` is that host's."""
+
+    port_id: str
+    mac: str
+    tunnel_address: str
+
+
 class Network(msgspec.Struct, frozen=True):
     """A layer-2 network that is in use on this host."""
 
@@ -114,6 +122,7 @@ class Network(msgspec.Struct, frozen=True):
     peers: tuple[str, ...] = ()
     dhcp_port: str = ""  # ID of the port used for DHCP, DNS and metadata on this host.
     up: bool = True  # The API's `admin_state_up`. A network that is down carries no traffic.
+    stale_ports: tuple[StalePort, ...] = ()  # See `networkd.plan.stale_ports`.
 
 
 class RouterPort(msgspec.Struct, frozen=True):

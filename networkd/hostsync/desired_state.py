@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import ipaddress
 from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
 from typing import NamedTuple
 
 import msgspec
@@ -27,6 +28,7 @@ from networkd.contract import (
     Router,
     RouterPort,
     Rule,
+    StalePort,
     Subnet,
 )
 from networkd.ipam.addresses import FixedIp
@@ -66,14 +68,20 @@ class Rows(NamedTuple):
     # Hosts with retained ports that the database lacks, by network.
     retaining_hosts: Mapping[str, set[str]]
     known_ids: frozenset[str]  # Ports and routers that the host is known to have.
+    # The ports in each host's latest report, by host.
+    wired_ports: Mapping[str, Sequence[str]] = MappingProxyType({})
 
 
 def compose(host: str, rows: Rows) -> HostState:
     """Return the desired state of a host. Its version is a digest of the content."""
+    stale_ports = _stale_ports(host, rows)
     state = HostState(
         "",
         host,
-        tuple(_network(host, rows, rows.networks[name]) for name in sorted(rows.networks)),
+        tuple(
+            _network(host, rows, rows.networks[name], stale_ports.get(name, ()))
+            for name in sorted(rows.networks)
+        ),
         tuple(_router(rows, rows.routers[name]) for name in sorted(_routers_with_ports(rows))),
         tuple(_group(rows, rows.groups[name]) for name in sorted(rows.groups)),
         {name: tuple(sorted(rows.members[name])) for name in sorted(rows.members)},
@@ -88,7 +96,19 @@ def _routers_with_ports(rows: Rows) -> set[str]:
     return rows.routers.keys() & {port["device_id"] for port in rows.ports.values()}
 
 
-def _network(host: str, rows: Rows, row: NetworkRow) -> Network:
+def _stale_ports(host: str, rows: Rows) -> dict[str, list[StalePort]]:
+    """Return the ports that other hosts last reported but must no longer have, by network."""
+    by_network: dict[str, list[StalePort]] = {}
+    for name, port_ids in rows.wired_ports.items():
+        for port_id in rows.ports.keys() & port_ids if name != host else ():
+            port = rows.ports[port_id]
+            if name not in {port["host"], port["migrating_to"]}:
+                stale = StalePort(port_id, port["mac_address"], rows.tunnels.get(name, ""))
+                by_network.setdefault(port["network_id"], []).append(stale)
+    return by_network
+
+
+def _network(host: str, rows: Rows, row: NetworkRow, stale_ports: Iterable[StalePort]) -> Network:
     ports = [
         rows.ports[name]
         for name in sorted(rows.ports)
@@ -118,6 +138,7 @@ def _network(host: str, rows: Rows, row: NetworkRow) -> Network:
         peers=tuple(sorted(rows.tunnels[name] for name in peer_hosts if rows.tunnels.get(name))),
         dhcp_port=dhcp_port_ids[0] if dhcp_port_ids else "",
         up=row["admin_state_up"],
+        stale_ports=tuple(sorted(stale_ports)),
     )
 
 

@@ -109,6 +109,7 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
     for group_id in address_groups:
         member_addresses.setdefault(group_id, ())
     known_ids = await sent_state.load_for_host(db, name)
+    host_rows = await rows.fetch_all(db, sa.select(HOSTS))
     state = compose(
         name,
         Rows(
@@ -126,10 +127,8 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
             rules=rules,
             address_groups=address_groups,
             members=member_addresses,
-            tunnels={
-                row["host"]: row["tunnel_address"]
-                for row in await rows.fetch_all(db, sa.select(HOSTS))
-            },
+            tunnels={row["host"]: row["tunnel_address"] for row in host_rows},
+            wired_ports={row["host"]: row["ports"] for row in host_rows},
             known_ids=known_ids,
             retaining_hosts=await sent_state.retaining_hosts(db),
         ),
@@ -247,6 +246,9 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
         before[column] != columns[column] for column in ("tunnel_address", "mtus")
     )
     rescheduled = await _reschedule_routers(db, service)
+    await _notify_of_stale_ports(
+        db, service, name, set(report.ports) ^ set(before["ports"] if before else ())
+    )
     if report.version:  # A report without a version only registers the agent.
         await quarantine.release(db, service.sent_versions, name, report)
         await sent_state.purge_removed(db, service.sent_versions, name, report)
@@ -262,6 +264,18 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
             await service.changes.add(db, [name])
         await _set_statuses(db, service, name, report)
     return changed or rescheduled
+
+
+async def _notify_of_stale_ports(
+    db: Connection, service: Service, name: str, changed_ids: set[str]
+) -> None:
+    """Notify a network's hosts if host `name` gained or lost a port that is bound elsewhere."""
+    if not changed_ids:
+        return
+    moved = PORTS.c.id.in_(changed_ids), PORTS.c.host != name
+    query = sa.select(PORTS.c.network_id).distinct().where(*moved)
+    if network_ids := await rows.fetch_values(db, query):
+        await service.changes.add(db, network_ids)
 
 
 async def _add_agents(db: Connection, service: Service, name: str) -> None:

@@ -3,7 +3,8 @@
 The kernel accepts VXLAN on every address of the machine, and guests can reach some of them, such as
 the external network's gateway. A frame for one of this cloud's networks is therefore accepted only
 from a host that also has the network. It must arrive at the tunnel address, on the interface that
-leads to that host. Frames with other VXLAN IDs are not filtered.
+leads to that host. Frames with other VXLAN IDs are not filtered. A frame from the stale copy of a
+moved port is dropped (`networkd.plan.stale_ports`).
 
 Traffic from guest networks must pass a reverse-path check, and cannot reach the node daemons'
 internal ports.
@@ -17,11 +18,12 @@ from ipaddress import ip_address, ip_interface
 from networkd.plan import names, values
 from networkd.plan.diff import TABLE_PREFIX
 from networkd.plan.host_config import HostConfig
-from networkd.plan.plan import VXLAN, Link, Table
+from networkd.plan.plan import VXLAN, Link, StaleSender, Table
 from networkd.plan.port_security import nft_operand
 
 FAMILY = "inet"
 VXLAN_ID = "@th,96,24"  # The VXLAN ID, 12 bytes into the UDP datagram (RFC 7348 section 5).
+INNER_SOURCE_MAC = "@th,176,48"  # After the UDP and VXLAN headers and the inner destination MAC.
 HEADERS = {4: "ip", 6: "ip6"}
 # Container and VM bridges that other programs' rules protect. Their published ports use DNAT and
 # stay reachable.
@@ -52,9 +54,18 @@ def _set(title: str, kind: str, elements: Iterable[str]) -> str:
     return f"set {title} {{ typeof {kind}; {f'elements = {{ {content} }}; ' if content else ''}}}"
 
 
-def _tunnels(host_config: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list[str]:
-    """Return the sets and chain that restrict each tunnel to its peer hosts."""
-    header = HEADERS[ip_address(host_config.tunnel_address).version]
+def _tunnels(
+    host_config: HostConfig, tunnels: Mapping[Link, frozenset[str]], stale: Iterable[StaleSender]
+) -> list[str]:
+    """Return the sets and chain that restrict each tunnel to its peer hosts and their ports."""
+    version = ip_address(host_config.tunnel_address).version
+    header = HEADERS[version]
+    sender_key = f"{header} saddr . {VXLAN_ID} . {INNER_SOURCE_MAC}"
+    stale_senders = {
+        f"{sender.peer} . {sender.number:#x} . 0x{sender.mac.replace(':', '')}"
+        for sender in stale
+        if values.version(sender.peer) == version
+    }
     peers = {
         f"{peer} . {link.local} . {link.number:#x}"
         for link, others in tunnels.items()
@@ -69,9 +80,11 @@ def _tunnels(host_config: HostConfig, tunnels: Mapping[Link, frozenset[str]]) ->
     return [
         _set("numbers", VXLAN_ID, {f"{link.number:#x}" for link in tunnels}),
         _set("peers", f"{header} saddr . {header} daddr . {VXLAN_ID}", peers),
+        *([_set("stale", sender_key, stale_senders)] if stale_senders else []),
         "chain tunnels {",
         f"{guest_traffic_match(host_config.host_space)} drop",
         interface_check,
+        *([f"{sender_key} @stale drop"] if stale_senders else []),
         f"{header} saddr . {header} daddr . {VXLAN_ID} @peers accept",
         "drop",
         "}",
@@ -98,18 +111,19 @@ def table(
     links: Mapping[str, Link],
     floods: Mapping[str, frozenset[str]],
     nat: Iterable[str] = (),
+    stale: Iterable[StaleSender] = (),
 ) -> Table:
     """Return the machine's firewall table.
 
     `links` are the interfaces of the host's namespace, `floods` the peers of each tunnel, and `nat`
-    the networks to masquerade.
+    the networks to masquerade. Tunnel frames from the senders in `stale` are dropped.
 
     Raises:
         ValueError: An address or device name is invalid.
     """
     guests = guest_traffic_match(host_config.host_space)
     tunnels = {link: floods[link.name] for link in links.values() if link.kind == VXLAN}
-    lines = _tunnels(host_config, tunnels) if tunnels else []
+    lines = _tunnels(host_config, tunnels, stale) if tunnels else []
     lines += [
         "chain arriving { type filter hook prerouting priority -300; policy accept;",
         f"{guests} ip6 saddr {{ ::, fe80::/10 }} accept",

@@ -118,6 +118,14 @@ class Claim(msgspec.Struct, frozen=True):
     frame: bytes
 
 
+class StaleSender(msgspec.Struct, frozen=True):
+    """A MAC that the host with the tunnel address `peer` may not use in the VXLAN `number`."""
+
+    peer: str
+    number: int
+    mac: str
+
+
 class Plan(msgspec.Struct, frozen=True):
     """The namespaces, dnsmasq processes and metadata listeners that a host must have.
 

@@ -19,7 +19,9 @@ def local_part(state: HostState) -> HostState:
     needed = set(_used_network_ids(state))
     networks = tuple(
         msgspec.structs.replace(
-            network, ports=tuple(p for p in network.ports if state.host in {p.host, p.migrating_to})
+            network,
+            ports=tuple(p for p in network.ports if state.host in {p.host, p.migrating_to}),
+            stale_ports=(),
         )
         for network in state.networks
         if network.id in needed

@@ -26,6 +26,7 @@ from networkd.plan import (
     router,
     router_advertisements,
     router_claims,
+    stale_ports,
     values,
 )
 from networkd.plan import nat as nat_rules
@@ -246,6 +247,7 @@ class PlanBuilder:
                 self.host_config.conntrack_max,
                 self.router_ports,
             ),
+            *stale_ports.uplink_tables(self.networks.values(), self.state.host),
         )
 
     def valid_groups(self, members: dict[str, list[str]]) -> dict[str, Group]:
@@ -314,12 +316,13 @@ def plan(
         tables=builder.tables() + router_claims.tables(bridged, host_config),
     )
     nat = host_firewall.masqueraded_networks(host_config, builder.machine_addresses.values())
+    stale = stale_ports.tunnel_senders(builder.networks.values())
     machine = Namespace(
         MACHINE,
         links=builder.machine_links,
         addresses=builder.machine_addresses,
         settings=host_firewall.SETTINGS if nat else {},
-        tables=(host_firewall.table(host_config, builder.links, builder.floods, nat),),
+        tables=(host_firewall.table(host_config, builder.links, builder.floods, nat, stale),),
     )
     return Plan(
         state.version,

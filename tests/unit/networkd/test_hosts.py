@@ -399,3 +399,18 @@ def test_port_naming_other_tenants_router_is_not_sent_to_its_host(
     foreign, _ = site.network("10.9.0.0/24", who="other")
     site.make("port", who="other", network_id=foreign["id"], device_id=router["id"])
     assert [network.id for network in site.state("node1").networks] == [net["id"]]
+
+
+def test_moved_port_is_stale_until_its_former_host_reports_its_removal(
+    site: NetworkHarness,
+) -> None:
+    for name in ("node1", "node2"):
+        site.host(name)
+    net, _ = site.network()
+    port = bind(site, site.make("port", network_id=net["id"]), "node1")
+    site.report("node1")
+    bind(site, port, "node2")
+    [stale] = site.state("node2").networks[0].stale_ports
+    assert (stale.port_id, stale.mac) == (port["id"], port["mac_address"])
+    site.report("node1")
+    assert site.state("node2").networks[0].stale_ports == ()

@@ -24,6 +24,7 @@ from networkd.contract import (
     Router,
     RouterPort,
     Rule,
+    StalePort,
     Subnet,
 )
 from networkd.plan import underlay
@@ -219,6 +220,21 @@ def test_physical_network_attaches_to_machine_or_its_bridge() -> None:
     bridged = build_plan(state, bridges={"public": "br-ex"}).spaces[MACHINE]
     assert [machine_link.master for machine_link in bridged.links.values()] == ["br-ex"]
     assert set(bridged.addresses.values()) == {frozenset()}
+
+
+def test_frames_of_stale_ports_are_dropped() -> None:
+    """An invalid entry is omitted, so it cannot inject a rule."""
+    stale = (StalePort(GUEST.id, GUEST.mac, "192.0.2.2"), StalePort(GUEST.id, "0 }", "192.0.2.2"))
+
+    def rules(space: str, **changes: object) -> str:
+        networks = (msgspec.structs.replace(NETWORK, **changes),)
+        state = msgspec.structs.replace(STATE, networks=networks)
+        return build_plan(state, tunnel_address="192.0.2.1").spaces[space].tables[-1].text
+
+    assert "{ 192.0.2.2 . 0x3e9 . 0xfa163e000001 }" in rules(MACHINE, stale_ports=stale)
+    assert "stale" not in rules(MACHINE)
+    flat = {"kind": "flat", "physical": "public"}
+    assert f"ether saddr {GUEST.mac} drop" in rules(HOST, stale_ports=stale, **flat)
 
 
 def test_router_gets_interfaces_only_on_known_networks() -> None:
