@@ -105,12 +105,19 @@ class OpenStack:
         )
 
     async def call(
-        self, method: str, path: str, body: Any = None, *, as_machine: bool = False
+        self,
+        method: str,
+        path: str,
+        body: Any = None,
+        *,
+        as_machine: bool = False,
+        microversion: str = "",
     ) -> Body:
         """Send a request and return the response body, or `{}` if it has none.
 
         The request is sent as the administrator. With `as_machine`, it is sent as `MACHINE_ID`, the
-        identity of a local user who can read this machine's keys.
+        identity of a local user who can read this machine's keys. `microversion` overrides the
+        one in `VERSIONS`.
 
         Raises:
             NotFound: Status 404.
@@ -124,6 +131,8 @@ class OpenStack:
             "Accept": "application/json",
             **VERSIONS.get(service, {}),
         }
+        if microversion:
+            headers["OpenStack-API-Version"] = f"{service} {microversion}"
         return checked_body(await self._client.call(method, path, body, headers=headers))
 
     async def find_by_name(self, path: str, kind: str, name: str) -> Body | None:

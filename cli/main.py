@@ -34,7 +34,7 @@ COMMANDS = {
     "backup": ("cli.backup.command", "Back up and restore the database and the keys."),
     "demo": ("cli.demo.objects", "Upload a directory, kill a storage node, read all data back."),
     "upgrade": ("cli.upgrade.command", "Show the progress of an upgrade, or prepare a rollback."),
-    "node": ("cli.cluster.node", "Add, list, repair and remove cluster nodes."),
+    "node": ("cli.cluster.node", "Add, list, drain, repair and remove cluster nodes."),
     "ring": ("cli.cluster.ring", "Manage storage devices, data placement and rebalancing."),
     "ha": ("cli.ha.command", "Keep the APIs running when any one node fails."),
     "nat": ("cli.cloud.nat", "Enable or disable outbound NAT for guests."),

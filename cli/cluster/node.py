@@ -34,6 +34,7 @@ from cli.cloud.init_data_dir import (
 )
 from cli.cloud.optional_services import record_disabled
 from cli.cloud.up import option_values, print_ready, select_devices, start
+from cli.cluster.drain import drain, undrain
 from cli.options import data_option, json_option, without_option
 from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
 from core.errors import Conflict, Corrupt, Refused, RingstackError
@@ -58,7 +59,11 @@ KEY_FILE = re.compile(r"[a-z]{1,32}/[0-9]{1,9}\Z")
 
 @click.group()
 def node() -> None:
-    """Add, list, repair and remove cluster nodes."""
+    """Add, list, drain, repair and remove cluster nodes."""
+
+
+node.add_command(drain)
+node.add_command(undrain)
 
 
 @node.command()

@@ -1,0 +1,118 @@
+"""`ringstack node drain` against the real Compute and Networking APIs, with fake hosts."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from cli.api_client import OpenStack
+from cli.cluster.host_drain import Drain, DrainOptions, Outcome, find_host, undrain_host
+from core.errors import NotFound
+from core.http.client import Reply
+from core.rpc import service_wire
+from core.rpc.service_server import request_of
+from tests.support.compute_harness import NETWORK, ComputeHarness
+from tests.support.identity_harness import reply_of
+
+HOST = "OS-EXT-SRV-ATTR:host"
+
+
+class InProcessApi(OpenStack):
+    """The CLI's API client, connected to a harness."""
+
+    def __init__(self, site: ComputeHarness) -> None:
+        self._site, self.token = site, site.token("admin")
+        self._client = _Transport(site)  # type: ignore[assignment]
+
+    def drain(self, name: str, **options: Any) -> dict[str, Outcome]:
+        """Drain a host, and return the outcomes by resource name."""
+        site = self._site
+        with site.at_work() as start_hosts:
+            start_hosts()
+            host = site.run(find_host(self, name))
+            drain = Drain(self, host, DrainOptions("repair", **options), lambda _: None)
+            return {outcome.name: outcome for outcome in site.run(drain.run())}
+
+
+class _Transport:
+    def __init__(self, site: ComputeHarness) -> None:
+        self._site = site
+
+    async def call(self, method: str, path: str, body: Any, *, headers: dict[str, str]) -> Reply:
+        pairs = (*headers.items(), ("Content-Type", "application/json"))
+        data = b"" if body is None else msgspec.json.encode(body)
+        request = request_of(service_wire.CallHead(method, path, pairs, ""), data)
+        reply = reply_of(await self._site.apps["/" + path.split("/")[1]].handle(request))
+        return Reply(reply.status, reply.headers, reply.raw)
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[ComputeHarness]:
+    """A cloud whose only compute host is `host1`, with network agents on two hosts."""
+    harness = ComputeHarness(tmp_path, hosts=1)
+    for name in ("host1", "host2"):
+        harness.call("POST", f"/host/{name}", {"version": ""}, who="service", prefix="/network")
+    yield harness
+    harness.close()
+
+
+def network_call(site: ComputeHarness, method: str, path: str, body: Any = None) -> Any:
+    return site.admin(method, path, body, prefix="/network/v2.0").body
+
+
+def test_drain_moves_stopped_servers_and_networks_and_lists_the_rest(site: ComputeHarness) -> None:
+    api = InProcessApi(site)
+    ids = {name: site.boot(name=name, networks="none")["id"] for name in ("off", "half", "asleep")}
+    site.act(ids["asleep"], "suspend")
+    for name in ("off", "half"):
+        site.act(ids[name], "os-stop")
+    site.add_host("host2")
+    site.act(ids["half"], "migrate", who="admin")  # As after an interrupted drain.
+    agents = network_call(site, "GET", "/agents?host=host1")["agents"]
+    paths = {agent["agent_type"]: f"/agents/{agent['id']}" for agent in agents}
+    router = network_call(site, "POST", "/routers", {"router": {"name": "edge"}})["router"]
+    network_call(site, "POST", f"{paths['L3 agent']}/l3-routers", {"router_id": router["id"]})
+    network_call(site, "POST", f"{paths['DHCP agent']}/dhcp-networks", {"network_id": NETWORK})
+
+    def service() -> tuple[str, str | None]:
+        [row] = site.admin("GET", "/os-services?host=host1").body["services"]
+        return row["status"], row["disabled_reason"]
+
+    assert api.drain("host1", dry_run=True)["off"].method == "cold migration"
+    assert (service(), site.status(ids["half"])) == (("enabled", None), "VERIFY_RESIZE")
+
+    outcomes = api.drain("host1")
+    assert service() == ("disabled", "repair")
+    assert [name for name, outcome in outcomes.items() if outcome.problem] == ["asleep"]
+    assert outcomes["off"].target == outcomes["edge"].target == "host2"
+    assert {site.status(ids["off"]), site.status(ids["half"])} == {"SHUTOFF"}
+
+    site.call("DELETE", f"/servers/{ids['asleep']}")
+    site.run_until_idle()
+    assert [outcome.target for outcome in api.drain("host1").values()] == ["host2"]  # DHCP
+    assert api.drain("host1") == {}
+    assert "no other host" in api.drain("host2", dry_run=True)["edge"].problem
+    site.run(undrain_host(api, site.run(find_host(api, "host1"))))
+    assert service() == ("enabled", None)
+    with pytest.raises(NotFound, match="host1, host2"):
+        site.run(find_host(api, "host3"))
+
+
+def test_running_server_is_restarted_only_on_request(site: ComputeHarness) -> None:
+    api, server = InProcessApi(site), site.boot(name="web", networks="none")["id"]
+    target = site.add_host("host2")
+    assert api.drain("host1")["web"].method == "live migration"
+    assert target.machines[server].boots == 1
+    site.run(undrain_host(api, site.run(find_host(api, "host1"))))
+
+    source = site.fakes["host1"]
+    source._capacity = msgspec.structs.replace(source._capacity, migration_address="")
+    site.report("host1")
+    assert "No valid host" in api.drain("host2")["web"].problem
+    assert (site.show(server)[HOST], target.machines[server].boots) == ("host2", 1)
+    assert api.drain("host2", allow_restart=True)["web"].method == "cold migration"
+    assert (site.show(server)[HOST], site.status(server)) == ("host1", "ACTIVE")
