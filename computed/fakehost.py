@@ -55,6 +55,7 @@ async def serve(options: argparse.Namespace) -> None:
             options.vcpus, options.memory_mb, 1000, "QEMU", 7002000, host_name, host_of(config)
         )
         fakes.append(FakeHypervisor(env, capacity))
+        fakes[-1].migrator.never_converges = options.never_converge
         commands = CommandLog(directory / f"{host_name}.json")
         api = ComputeApiClient(link, host_name)
         loops.append(Agent(host_name, fakes[-1], api, commands).run_forever())
@@ -99,6 +100,9 @@ def main() -> None:
     parser.add_argument("--count", type=int, default=1)
     parser.add_argument("--memory-mb", type=int, default=65536)
     parser.add_argument("--vcpus", type=int, default=32)
+    parser.add_argument(
+        "--never-converge", action="store_true", help="copy memory until an abort or force-complete"
+    )
     options = parser.parse_args()
     try:
         check_permissions(Installation(options.data), os.geteuid())

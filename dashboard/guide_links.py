@@ -30,6 +30,7 @@ SECTIONS = {
     "/server/*/serial": "guides/console.md#serial-console",
     "/server/*/security-groups": "guides/networks.md#security-groups",
     "/server/*/floating-ip": "guides/networks.md#floating-ips-and-port-forwarding",
+    "/server/*/migration": "operations/host-maintenance.md",
     "/server": "guides/console.md#servers",
     "/key-pair": "guides/console.md#servers",
     "/flavor": "guides/console.md#servers",

@@ -38,6 +38,7 @@ ROUTES_WITHOUT_FIELDS = {
     "/bucket/{bucket}/sign",  # Called by the upload script, with JSON.
     "/bucket/{bucket}/end",  # The others are single buttons that only some states show.
     "/ring/{action}",
+    "/server/{server}/migration/abort",
     "/stack/{stack}/cancel",
 }
 UNREACHED_FIELDS = {

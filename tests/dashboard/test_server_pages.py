@@ -156,6 +156,17 @@ def test_private_key_is_shown_if_the_floating_ip_fails(project: Project) -> None
     assert "PRIVATE KEY" in page.main
 
 
+def test_automatic_evacuation_is_chosen_at_launch_and_changed_later(project: Project) -> None:
+    path = project.launch(name="guarded", evacuation="yes").path
+    assert "Disable automatic evacuation" in project.admin.until(path, "Running").main
+    assert project.servers("guarded")[0]["metadata"] == {"HA_Enabled": "True"}
+    assert "Enable automatic evacuation" in project.admin.post(f"{path}/disable-evacuation").main
+    assert project.servers("guarded")[0]["metadata"] == {"HA_Enabled": "False"}
+    assert "No other compute host" in project.admin.get(f"{path}/migration").main
+    assert len(project.site.calls) <= API_CALLS_MAX
+    assert project.admin.post(f"{path}/migration/abort", migration="9").values(ALERT)
+
+
 def test_disruptive_server_actions_need_a_confirmation(project: Project) -> None:
     """Every tab also stays within the budget of API calls."""
     admin, path = project.admin, project.launch(name="web", disk_size="2").path

@@ -8,6 +8,7 @@ from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
 from dashboard.pages.compute import server_detail, servers
+from dashboard.pages.compute.server_request import EVACUATION_KEY
 from dashboard.render import confirm
 from dashboard.request_context import PREFIX, PageRequest
 
@@ -72,6 +73,9 @@ async def _perform_action(context: PageRequest) -> Response:
     elif name == "attach":
         attachment = {"volumeAttachment": {"volumeId": context.field("volume")}}
         await servers.call_api(context, "POST", f"{path}/os-volume_attachments", attachment)
+    elif name in {"enable-evacuation", "disable-evacuation"}:
+        metadata = {EVACUATION_KEY: str(name == "enable-evacuation")}
+        await servers.call_api(context, "POST", f"{path}/metadata", {"metadata": metadata})
     elif action := ACTIONS.get(name):
         if action.warning and context.field("sure") != "yes":
             server = await servers.get_server(context)

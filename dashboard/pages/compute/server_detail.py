@@ -131,6 +131,7 @@ async def server(
         has_more_free=has_more_free,
         groups=groups,
         image_name=image_name,
+        has_evacuation=servers.has_automatic_evacuation(server_info),
         new_key_pair=new_key_pair,
     )
 

@@ -30,6 +30,7 @@ def _submitted_form(context: PageRequest) -> LaunchForm:
         public_key=field("public_key").strip(),
         disk_size=field("disk_size").strip(),
         delete_volume=field("delete_volume"),
+        evacuation=field("evacuation"),
         user_data=field("user_data"),
         user_data_file=field("user_data_file"),
         key=field("key") if "key" in submitted else None,

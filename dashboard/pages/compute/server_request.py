@@ -12,6 +12,7 @@ from dashboard.form_values import is_number
 
 COUNT_MAX = 100
 DEFAULT_GROUP = "default"
+EVACUATION_KEY = "HA_Enabled"  # The server metadata that enables automatic evacuation.
 GIB = 1 << 30
 KEY_NAME_CHARS_MAX = 240  # Leaves room for a suffix within Nova's 255 characters.
 NEW_KEY = "*"  # Form value for "new key pair"; not a valid key name.
@@ -38,6 +39,7 @@ class LaunchForm(NamedTuple):
     public_key: str = ""
     disk_size: str = ""
     delete_volume: str = ""
+    evacuation: str = ""
     user_data: str = ""
     user_data_file: str = ""
     key: str | None = None
@@ -73,6 +75,8 @@ def server_spec(form: LaunchForm) -> dict[str, Any]:
         raise Refused("NoGroup", "Select at least one security group.")
     if form.groups:
         spec["security_groups"] = [{"name": group} for group in form.groups]
+    if form.evacuation:
+        spec["metadata"] = {EVACUATION_KEY: "True"}
     if user_data := _user_data(form):
         spec["user_data"] = base64.b64encode(user_data).decode()
     return spec

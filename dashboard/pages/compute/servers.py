@@ -10,6 +10,7 @@ from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
 from dashboard.form_values import is_number
+from dashboard.pages.compute.server_request import EVACUATION_KEY
 from dashboard.render import show
 from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
@@ -61,6 +62,12 @@ def addresses_of(server: dict[str, Any]) -> list[tuple[str, str]]:
         (address, network if is_fixed else FLOATING_IP)
         for is_fixed, address, network in sorted(addresses)
     ]
+
+
+def has_automatic_evacuation(server: dict[str, Any]) -> bool:
+    """Return True if a server has opted in, with any spelling that the compute service accepts."""
+    value = server["metadata"].get(EVACUATION_KEY, "")
+    return value.strip().lower() in {"1", "t", "true", "on", "y", "yes"}
 
 
 def detach_query(context: PageRequest, volume_id: str) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 
 from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.loop import Agent, CommandLog
-from computed.contract import Capacity
+from computed.contract import Capacity, HostReport
 from computed.service import Service as ComputeService
 from tests.dashboard.cloud_resources import TRANSITIONAL_STATUS
 from tests.dashboard.console_client import LoadedPage
@@ -44,6 +44,8 @@ class Resources:
             self._create_servers(self._create_networks())
             self._create_identities()
             self._create_stacks_and_alarms()
+            spare = HostReport("", Capacity(16, 4096, 100, "QEMU", 7, "spare"))
+            self._site.run(LocalApi(api._service, "spare").report(spare))  # A migration target.
         finally:
             task.cancel()
             self._site.run(asyncio.wait([task]))
