@@ -28,11 +28,13 @@ class JobMetrics:
         self._refreshed_s = -math.inf
 
     def collect(self) -> Iterator[Sample]:
-        """Yield the state of the database, and the backlogs if they are current."""
+        """Yield the state of the database, current backlogs and the services' own metrics."""
         is_current = asyncio.get_running_loop().time() - self._refreshed_s < STALE_S
         yield catalog.DATABASE_UP.sample(is_current)
         if is_current:
             yield from self._samples
+        for collect in self._context.collectors:
+            yield from collect()
 
     async def refresh(self) -> None:
         """Query the backlogs, raising Unavailable if the database fails."""

@@ -11,7 +11,7 @@ from computed.db import consoles, hosts, servers
 from computed.hostsync.agent_client import AgentClient
 from computed.migrations import SCHEMA
 from computed.placement import app as placement
-from computed.remote import HostAgents
+from computed.remote import ClusterNodes, HostAgents
 from computed.rules import POLICY
 from computed.server_api import ServerAPI
 from computed.service import Service
@@ -90,6 +90,13 @@ async def open_service(context: ServiceContext) -> Service:
     context.provide(ServerAPI, ServerAPI(service))
     subscribe(service, context.callbacks)
     context.handlers[consoles.PATH] = ConsoleProxy(service, identity.revoked.revoked).handle
+    nodes = context.find(ClusterNodes)
+    if nodes is not None and context.config.compute.automatic_evacuation:
+        from computed.evacuation.monitor import EvacuationMonitor  # Only clusters need it.
+
+        monitor = EvacuationMonitor(service, nodes, context.config.compute)
+        context.loops.append(monitor.run_forever)
+        context.collectors.append(monitor.collect)
     return service
 
 

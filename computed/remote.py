@@ -1,4 +1,4 @@
-"""Contracts for calls from the compute service to host agents.
+"""Contracts for calls from the compute service to host agents and node daemons.
 
 One implementation uses service links, and an in-memory one is for tests. Errors come from
 `core.errors`: Refused and its subclasses are permanent, and Unavailable may succeed on retry.
@@ -6,6 +6,7 @@ One implementation uses service links, and an in-memory one is for tests. Errors
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol
 
@@ -85,4 +86,16 @@ class HostAgents(Protocol):
             NotFound: The host has no such guest.
             Unavailable: The thaw failed or timed out.
         """
+        ...
+
+
+class ClusterNodes(Protocol):
+    """The nodes of the cluster, as witnesses of a host's death."""
+
+    def names(self) -> Sequence[str]:
+        """Return the names of all nodes."""
+        ...
+
+    async def probe(self, suspect: str) -> Mapping[str, bool]:
+        """Return, for each node that responds, whether that node reaches the node `suspect`."""
         ...

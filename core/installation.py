@@ -20,6 +20,7 @@ from core.limits import SHARD_ROWS
 from core.real import is_empty, write_durably
 from core.settings.backup import BackupSettings
 from core.settings.block_storage import BlockStorageSettings
+from core.settings.compute import ComputeSettings
 from core.settings.identity import IdentitySettings
 from core.settings.image import ImageSettings
 from core.settings.log import LogSettings
@@ -111,6 +112,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     identity_settings: IdentitySettings = IdentitySettings()
     image: ImageSettings = ImageSettings()
     block_storage: BlockStorageSettings = BlockStorageSettings()
+    compute: ComputeSettings = ComputeSettings()
     network: NetworkSettings = NetworkSettings()
     smtp: SmtpSettings = SmtpSettings()
     has_settings_file: bool = False

@@ -24,6 +24,7 @@ from core.rpc.mtls import AUTHORITY, AUTHORITY_KEY, MEMBERSHIP_FILE, Trust
 from noded import controllers, key_rotation, wire
 from noded.format_agreement import promise
 from noded.gossip import accept_membership
+from noded.reachability import NodeProber
 from noded.shared_keys import KINDS, SharedKeys
 from ring.file import encode_epoch
 from ring.store import RingStore
@@ -110,6 +111,8 @@ class NodeServer:
             _spawn(self._relay_request(connection, call), self._relays)
         elif call.operation in block_wire.OPERATIONS:
             _spawn(self._relay_block(connection, call), self._relays)
+        elif call.operation == wire.PROBE:
+            _spawn(self._probe(connection, call), self._relays)
         elif call.operation == wire.REPAIR:
             self._repair_now()
             connection.reply(call, wire.OK)
@@ -166,6 +169,15 @@ class NodeServer:
             connection.reply(call, status, frame.head, frame.body)
 
         link.call(call.operation, call.device, call.head, call.body, on_reply)
+
+    async def _probe(self, connection: ServerConnection, call: Frame) -> None:
+        try:
+            name = wire.decode(call.body, str)
+            is_reachable = await NodeProber(self._env, self._installation).reaches(name)
+        except RingstackError as error:
+            reply_error(connection, call, error)
+        else:
+            connection.reply(call, wire.OK, body=wire.encode(is_reachable))
 
     async def _relay_block(self, connection: ServerConnection, call: Frame) -> None:
         """Relay a call to the block daemon, first waiting in case it is starting."""

@@ -42,6 +42,7 @@ DATABASE_ENROLL = 22  # Takes the caller's PEM public key, and returns an `Enrol
 DATABASE_STEP = 23  # From the primary node or a controller only. Takes a `StepRequest`.
 DATABASE_OPERATIONS = range(20, 24)
 HTTPS_CERTIFICATE = 40  # Returns the self-signed HTTPS certificate as PEM, or nothing without one.
+PROBE = 44  # Takes a node's name, and returns True if that node accepts a new connection.
 # With high availability, any controller serves these and the operations marked "primary only".
 AUTHORITY_KEY = 30  # Only for a caller that the list names as a controller. Returns the CA key.
 REMOVE_NODE = 31  # Takes a `RemoveRequest` and returns a `Removed`.

@@ -91,6 +91,10 @@ class ComputeApiClient:
         """Send the host's observed state, or raise Unavailable."""
         await self._call("POST", self._path, msgspec.json.encode(report))
 
+    async def report_shutdown(self) -> None:
+        """Announce a clean shutdown of this host, or raise RingstackError."""
+        await self._call("POST", f"{self._path}/shutdown")
+
     async def firmware(self, server_id: str) -> bytes:
         """Return the compressed UEFI variables of a server.
 

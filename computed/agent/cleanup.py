@@ -14,6 +14,7 @@ import asyncio
 import logging
 from pathlib import Path
 
+from computed.agent.api_client import ComputeApiClient
 from computed.agent.domain_xml import HostSettings
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
@@ -23,6 +24,7 @@ from core.errors import RingstackError
 from core.installation import Installation
 from core.observability import log as logs
 from core.real import RealEnv
+from core.rpc.service_client import ServiceLink
 from core.runtime.netns import host_namespace
 
 log = logging.getLogger("ringstack.compute")
@@ -30,6 +32,7 @@ log = logging.getLogger("ringstack.compute")
 SHUTDOWN_TIMEOUT_S = 60.0
 SHUTDOWN_RETRY_S = 5.0
 POLL_S = 0.1
+ANNOUNCE_TIMEOUT_S = 2.0
 
 
 async def stop_all(hypervisor: Hypervisor) -> None:
@@ -76,11 +79,25 @@ async def _power_states(hypervisor: Hypervisor) -> dict[str, str]:
     }
 
 
+async def announce_shutdown(installation: Installation, host: str) -> None:
+    """Report the shutdown to the API, so that a reboot is not mistaken for a host failure."""
+    link = ServiceLink.to_api(RealEnv(), installation)
+    try:
+        async with asyncio.timeout(ANNOUNCE_TIMEOUT_S):
+            await ComputeApiClient(link, host).report_shutdown()
+    except (RingstackError, TimeoutError) as error:
+        log.warning("could not report the shutdown to the API: %s", str(error) or "timed out")
+    finally:
+        link.close()
+
+
 async def clean_up(data: Path) -> None:
     """Stop all guests of a cloud on this machine, and then libvirtd."""
     installation = Installation(data)
     paths = HostPaths.of(installation, installation.config())
     libvirtd = Libvirtd(paths.directory, host_namespace(installation))
+    if installation.config().cluster_listen is not None:
+        await announce_shutdown(installation, paths.host)
     if not libvirtd.pid():
         return
     no_capacity = Capacity(0, 0, 0, "", 0, paths.host)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Protocol
 
@@ -131,7 +131,8 @@ class Agent:
 
     `boots_max` limits concurrent boots when all guests restart, such as after a power cut, and None
     means no limit. Under emulation, guests that boot together take twice as long. `nvram` stores
-    the guests' UEFI variables.
+    the guests' UEFI variables. `fenced_ids` returns the IDs of the attachments whose volumes
+    another host has taken over.
     """
 
     def __init__(
@@ -143,12 +144,14 @@ class Agent:
         *,
         boots_max: int | None = None,
         nvram: NvramStore | None = None,
+        fenced_ids: Callable[[], frozenset[str]] = frozenset,
     ) -> None:
         self._hypervisor = hypervisor
         self._api = api
         self._commands = commands
         self._boots_max = boots_max
         self._nvram = nvram
+        self._fenced_ids = fenced_ids
         self._power_actions = {
             reconcile.START: hypervisor.start,
             reconcile.STOP: hypervisor.stop,
@@ -229,6 +232,7 @@ class Agent:
         migrating_ids = set(self.migrations.server_ids)
         self._observed = await self._hypervisor.observe()
         self._commands.store()
+        await self._stop_fenced_guests()
         if self._has_desired_state:  # Take no action before the first desired state has arrived.
             self.migrations.reconcile(self._desired, self._step_tasks.keys())
             busy |= migrating_ids - {
@@ -239,6 +243,18 @@ class Agent:
             steps = reconcile.plan_steps(self._desired, self._observed, self._commands.done)
             self._start_steps([step for step in steps if step.server_id not in migrating_ids])
         await self._send_report(version, busy | self._step_tasks.keys())
+
+    async def _stop_fenced_guests(self) -> None:
+        """Power off the guests that now run on another host. This does not need the API."""
+        fenced_ids = self._fenced_ids() if self._observed else frozenset()
+        if not fenced_ids:
+            return
+        for server_id in reconcile.fenced_guests(self._desired, self._observed, fenced_ids):
+            log.warning("stopping server %s, because its volume was fenced", server_id)
+            try:
+                await self._hypervisor.stop(server_id)
+            except RingstackError as error:
+                log.warning("could not stop server %s, will retry: %s", server_id, error.message)
 
     def _start_steps(self, pending_steps: list[reconcile.Step]) -> None:
         now_s = asyncio.get_running_loop().time()

@@ -14,6 +14,7 @@ import os
 from functools import partial
 from pathlib import Path
 
+from blockd.nbd.fence_marks import FenceMarks
 from computed.agent import acceleration
 from computed.agent.api_client import ComputeApiClient
 from computed.agent.domain_xml import HostSettings
@@ -84,7 +85,15 @@ async def serve(data: Path) -> None:
     boots_max = None if virt_type == "kvm" else os.cpu_count()
     nvram = NvramStore(paths.guest_dir, api)
     commands = CommandLog(paths.command_log)
-    agent = Agent(paths.host, hypervisor, api, commands, boots_max=boots_max, nvram=nvram)
+    agent = Agent(
+        paths.host,
+        hypervisor,
+        api,
+        commands,
+        boots_max=boots_max,
+        nvram=nvram,
+        fenced_ids=FenceMarks(installation.volume_sockets).names,
+    )
 
     metrics_port = await daemon.serve_metrics(
         Metrics(lambda: [COMPUTE_MACHINES.sample(len(agent.observed))])

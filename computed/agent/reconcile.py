@@ -6,7 +6,8 @@ and replans. Every step is idempotent, so replanning after a crash yields the re
 A guest that powered itself off stays off. A guest is started only if it has a pending start or
 reboot command, does not exist, or has crashed, as after a power cut.
 
-Guests and devices that the desired state does not mention are left alone.
+Guests and devices that the desired state does not mention are left alone. The exception is a guest
+whose volumes were fenced by an evacuation (`fenced_guests`).
 """
 
 from __future__ import annotations
@@ -82,6 +83,29 @@ def plan_steps(
         last_completed = max(completed.get(server.server_id, 0), guest.command_done)
         planned += server_steps(server, guest, last_completed)
     return planned
+
+
+def fenced_guests(
+    desired: DesiredHostState, observed: Mapping[str, Observed], fenced_ids: frozenset[str]
+) -> list[str]:
+    """Return the IDs of the live guests whose boot volume another host has taken over.
+
+    `fenced_ids` holds attachment IDs. A guest also counts if all its disks are fenced, because the
+    boot disk is unknown without a desired state. A guest survives the loss of a data volume.
+    """
+    boot_ids = {
+        disk.attachment_id
+        for server in desired.servers
+        for disk in (server.domain.disks if server.domain else ())
+        if disk.boot_index == 0
+    }
+    return [
+        server_id
+        for server_id, guest in observed.items()
+        if guest.power in {RUNNING, PAUSED}
+        and (lost_ids := fenced_ids & set(guest.disks))
+        and (lost_ids & boot_ids or len(lost_ids) == len(guest.disks))
+    ]
 
 
 def server_steps(desired: DesiredServer, observed: Observed, last_completed: int) -> list[Step]:

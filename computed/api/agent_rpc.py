@@ -51,6 +51,7 @@ class HostAgentApi:
         route_list = [
             Route("GET", "/host/{host}", host_rule, self.poll_desired_state),
             Route("POST", "/host/{host}", host_rule, self.receive_report, 204, audit="none"),
+            Route("POST", "/host/{host}/shutdown", host_rule, self.record_shutdown, 204),
             Route("GET", "/host/{host}/firmware/{server_id}", host_rule, self.firmware),
             Route(
                 "PUT",
@@ -109,6 +110,14 @@ class HostAgentApi:
                     return
             async with self._database.write() as db:
                 await observed_state.apply_report(db, self._service, host, report)
+
+    async def record_shutdown(self, call: ApiRequest) -> None:
+        """Record that a host is shutting down cleanly, which delays automatic evacuation."""
+        name = _authorized_host(call)
+        async with self._database.write() as db:
+            if row := await hosts.get_by_name(db, name):
+                shutdown_us = max(self._service.now_us(), row["heartbeat_us"])
+                await rows.update(db, hosts.TABLE, row["id"], {"shutdown_us": shutdown_us})
 
     async def firmware(self, call: ApiRequest) -> ApiResponse:
         """Return a server's stored UEFI variables to the host that now runs it."""
@@ -232,7 +241,7 @@ async def _server_id_on_caller_host(db: Connection, call: ApiRequest) -> str:
     """
     host, server_id = _authorized_host(call), call.variables["server_id"]
     server = await servers.get(db, server_id)
-    incoming = await live_migrations.of_server(db, server) if call.method == "GET" else None
+    incoming = await live_migrations.of_server(db, server) if call.route.method == "GET" else None
     if host not in {server["host"], incoming and incoming["target"]}:
         raise Fault(404, f"Server {server_id} is not on this host.")
     return server_id

@@ -8,16 +8,15 @@ from computed import states
 from computed.access import get_unlocked_server
 from computed.api.base import Resource
 from computed.create import request as create_request
-from computed.db import claims, hosts, migration_records, servers
+from computed.db import hosts, servers
 from computed.db.servers import ActionStart
+from computed.evacuation.start import start_evacuation
 from computed.jobs import live_migration_steps
 from computed.rules import API
 from computed.scheduler import select_host
 from computed.schemas import NULL_AS_EMPTY, NoArguments, NonEmptyText
 from computed.server_api import MOVE_DEADLINE_S
 from computed.server_schemas import DiskConfig
-from computed.tables.host import MigrationRow
-from computed.tables.job import JobParameters
 from computed.tables.server import ServerRow
 from computed.tables.server_json import SchedulerHints
 from core.api.action import Action
@@ -136,32 +135,8 @@ class MoveActions(Resource):
         request_spec = await select_host.build_request_spec(
             db, row, host=host, excluded=frozenset({servers.host_of(row)})
         )
-        await claims.release(db, self._service, row["id"])
-        selection = await select_host.select_and_claim(db, self._service, row, request_spec)
-        if selection.host is None:
-            raise bad_request(selection.summary())
-        migration_id = self._service.new_id()
-        columns: Partial[MigrationRow] = {
-            "kind": "evacuation",
-            "target": selection.host.name,
-            "status": "accepted",
-        }
-        await migration_records.add(db, self._service, call, row, migration_id, columns)
-        action_start = ActionStart("evacuate", "server.evacuate", "rebuilding", MOVE_DEADLINE_S)
-        host_columns: Partial[ServerRow] = {
-            "host": selection.host.name,
-            "availability_zone": selection.host.zone,
-            "observed_power": "absent",
-            "observed": {"disks": [], "interfaces": []},
-            "present": False,
-        }
         power_on = row["vm_state"] != states.STOPPED and call.microversion < (2, 95)
-        params = JobParameters(
-            host=selection.host.name, migration_id=migration_id, power_on=power_on
-        )
-        await servers.start_action(
-            db, self._service, call, row, action_start, host_columns, **params
-        )
+        await start_evacuation(db, self._service, call, row, request_spec, power_on=power_on)
 
     async def shelve(self, call: ApiRequest) -> None:
         """Snapshot the server's disk to an image and remove the server from its host."""

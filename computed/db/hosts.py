@@ -18,7 +18,7 @@ from computed.scheduler.filters import HostView, Inventory, RequestSpec
 from computed.service import DEFAULT_ZONE, DOWN_AFTER_US, Service
 from computed.tables import host as tables
 from computed.tables import provider as providers
-from computed.tables.host import AggregateRow, HostCapacity, HostLiveness, HostRow
+from computed.tables.host import AggregateRow, HostCapacity, HostHealth, HostLiveness, HostRow
 from computed.tables.provider import InventoryRow, ProviderRow
 from core.errors import NotFound
 from core.sql import rows
@@ -77,6 +77,12 @@ async def list_liveness(db: Connection) -> list[HostLiveness]:
     return await rows.fetch_as(db, HostLiveness, sa.select(*columns))
 
 
+async def list_health(db: Connection) -> list[HostHealth]:
+    """Return the columns that automatic evacuation reads, for all hosts in registration order."""
+    columns = TABLE.c.name, TABLE.c.heartbeat_us, TABLE.c.shutdown_us, TABLE.c.disabled
+    return await rows.fetch_as(db, HostHealth, sa.select(*columns).order_by(TABLE.c.number))
+
+
 async def next_number(db: Connection, table: Table[R]) -> int:
     """Return one more than the highest `number` in a table.
 
@@ -123,6 +129,7 @@ async def record_heartbeat(
             "updated_us": now_us,
             "version": "",
             "unknown_guests": [],
+            "shutdown_us": 0,
             "heartbeat_us": now_us,
             "capacity": reported,
         }

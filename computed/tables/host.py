@@ -37,6 +37,15 @@ class HostLiveness(TypedDict):
     disabled: bool
 
 
+class HostHealth(TypedDict):
+    """The columns of a host that automatic evacuation reads."""
+
+    name: str
+    heartbeat_us: int
+    shutdown_us: int
+    disabled: bool
+
+
 class HostRow(TypedDict):
     """A compute host, registered by its agent's first report."""
 
@@ -55,6 +64,8 @@ class HostRow(TypedDict):
     version: Annotated[str, column(server_default="")]
     # Guests on the host that are unknown to this database.
     unknown_guests: Annotated[list[str], column(server_default="[]")]
+    # Time of the host's latest clean shutdown, or 0.
+    shutdown_us: Annotated[int, column(server_default="0")]
 
 
 host = define_table("compute_host", metadata, HostRow)

@@ -218,6 +218,15 @@ BLOCK_EXPORTS = _control_plane.gauge("block_exports", "Volumes that this node ex
 COMPUTE_MACHINES = _control_plane.gauge(
     "compute_machines", "Guests that the hypervisor of this node reports, running or not."
 )
+EVACUATIONS = _control_plane.counter(
+    "automatic_evacuations_total",
+    "Evacuations of servers from dead hosts that this process started.",
+)
+EVACUATION_BLOCKED = _control_plane.gauge(
+    "evacuation_blocked_servers",
+    "Servers with `HA_Enabled=True` that remain on a silent host after the threshold.",
+    "reason",
+)
 NETWORK_FAULTS = _control_plane.gauge(
     "network_faults", "Network resources that the agent failed to configure in its latest pass."
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar
@@ -13,6 +13,7 @@ from core.env import Env
 from core.http.server import Handler
 from core.installation import Config, Installation, Secrets
 from core.jobs.queue import JobQueue
+from core.observability.metric_catalog import Sample
 from core.sql.callbacks import Callbacks
 from core.sql.database import Database
 
@@ -41,6 +42,7 @@ class ServiceContext:
         callbacks: The subscriptions of higher services to the resources of lower services.
         loops: Background loops, which the process runs until it stops.
         job_queues: The job queues of all enabled services, for monitoring.
+        collectors: Functions that return the current samples of the services' own metrics.
         handlers: HTTP handlers by URL prefix, for requests that bypass the API pipeline.
         request_observers: Functions that receive the project ID, the status and the duration in
             seconds of each client request.
@@ -57,6 +59,7 @@ class ServiceContext:
     callbacks: Callbacks = field(default_factory=Callbacks)
     loops: list[Callable[[], Awaitable[None]]] = field(default_factory=list)
     job_queues: list[JobQueue[Any]] = field(default_factory=list)
+    collectors: list[Callable[[], Iterable[Sample]]] = field(default_factory=list)
     handlers: dict[str, Handler] = field(default_factory=dict)
     request_observers: list[Callable[[str, int, float], None]] = field(default_factory=list)
     cleanup: AsyncExitStack = field(default_factory=AsyncExitStack)

@@ -20,5 +20,6 @@ DAEMONS_BY_FIELD = {
     "identity_settings": ("apid",),
     "image": ("apid",),
     "block_storage": ("apid",),
+    "compute": ("apid",),
     "smtp": ("apid",),
 }

@@ -355,6 +355,39 @@ tests:
         exp_samples:
           - {labels: '{job="ringstack",queue="block_job"}', value: 1}
 
+  - name: RingstackServersEvacuated
+    interval: 1m
+    input_series:
+      - series: ringstack_automatic_evacuations_total{job="ringstack",node="a"}
+        values: 0x5 2x60
+    alert_rule_test:
+      - {alertname: RingstackServersEvacuated, eval_time: 4m, exp_alerts: []}
+      - {alertname: RingstackServersEvacuated, eval_time: 50m, exp_alerts: []}
+    promql_expr_test:
+      - expr: |
+          sum without (alertname, alertstate, severity)
+            (ALERTS{alertname="RingstackServersEvacuated", alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{job="ringstack"}', value: 1}
+
+  - name: RingstackEvacuationBlocked
+    interval: 1m
+    input_series:
+      - series: ringstack_evacuation_blocked_servers{job="ringstack",node="a",reason="no_valid_host"}
+        values: 0 2x10
+      - series: ringstack_evacuation_blocked_servers{job="ringstack",node="a",reason="server_busy"}
+        values: 0 1 0x9
+    alert_rule_test:
+      - {alertname: RingstackEvacuationBlocked, eval_time: 3m, exp_alerts: []}
+    promql_expr_test:
+      - expr: |
+          sum without (alertname, alertstate, severity)
+            (ALERTS{alertname="RingstackEvacuationBlocked", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{job="ringstack",reason="no_valid_host"}', value: 1}
+
   - name: RingstackBackupStale
     interval: 1m
     input_series:

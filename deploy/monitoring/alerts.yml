@@ -222,6 +222,30 @@ groups:
             Look for failing jobs in `ringstack logs apid`, and for hosts that are down in
             `ringstack doctor`.
 
+      - alert: RingstackServersEvacuated
+        expr: sum by (job) (increase(ringstack_automatic_evacuations_total[30m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            A host has failed, and servers were evacuated automatically.
+          remedy: >-
+            Find the host with `openstack compute service list`, and the servers with
+            `openstack server migration list --type evacuation`.
+
+      - alert: RingstackEvacuationBlocked
+        expr: max by (job, reason) (ringstack_evacuation_blocked_servers) > 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            {{ $value }} servers with HA_Enabled=True remain on a host that is down
+            ({{ $labels.reason }}).
+          remedy: >-
+            Read `ringstack logs apid`. Restart the host, free capacity, or run
+            `openstack server evacuate`.
+
       - alert: RingstackBackupStale
         expr: |
           time() - ringstack_backup_last_success_timestamp_seconds

@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from sim.plane.run import Outcome, Runner, Scenario
-from sim.plane.scenarios import STORIES
+from sim.plane.stories import STORIES
 
 
 def run(

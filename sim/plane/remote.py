@@ -168,6 +168,20 @@ class FakeNodes:
         return self._exports
 
 
+class FakeCluster:
+    """Fake `computed.remote.ClusterNodes`. The caller may change the set `unreachable`."""
+
+    def __init__(self, names: Sequence[str], unreachable: set[str]) -> None:
+        self._names, self._unreachable = names, unreachable
+
+    def names(self) -> Sequence[str]:
+        return self._names
+
+    async def probe(self, suspect: str) -> dict[str, bool]:
+        witnesses = (name for name in self._names if name not in self._unreachable)
+        return dict.fromkeys(witnesses, suspect not in self._unreachable)
+
+
 class FakeChunks:
     """Fake `blockd.contract.Chunks` backed by a dictionary."""
 

@@ -29,8 +29,8 @@ from sim.plane.driver import Simulation, create_initial_resources
 from sim.plane.faults import Faults, describe, swarm
 from sim.plane.loop import ProcessLoop
 from sim.plane.mutant_patches import PATCHES
-from sim.plane.scenarios import STORIES
 from sim.plane.sim_cloud import SimCloud
+from sim.plane.stories import STORIES
 from sim.plane.world import World
 
 TMPFS = Path("/dev/shm")  # noqa: S108 - a private subdirectory on tmpfs avoids disk waits

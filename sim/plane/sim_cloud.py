@@ -22,8 +22,8 @@ from computed.agent.api_client import ComputeApiClient
 from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.fake_migrator import FakeMigrator
 from computed.agent.loop import Agent, CommandLog
-from computed.contract import Capacity
-from computed.remote import HostAgents
+from computed.contract import CRASHED, RUNNING, Capacity
+from computed.remote import ClusterNodes, HostAgents
 from core.api.server import ApiServer
 from core.auth.identity import Identity
 from core.auth.keyring import Keyring
@@ -43,7 +43,14 @@ from meterd.local_measures import LocalMeasures
 from meterd.points import MemoryPoints
 from sim.env import SimEnv, T
 from sim.plane.ledger import MARK_BLOCK
-from sim.plane.remote import FakeAgents, FakeChunks, FakeExports, FakeNodes, UnreliableProxy
+from sim.plane.remote import (
+    FakeAgents,
+    FakeChunks,
+    FakeCluster,
+    FakeExports,
+    FakeNodes,
+    UnreliableProxy,
+)
 from sim.plane.world import World
 from volume.contract import BLOCK_BYTES, BLOCK_STORAGE, Fenced, Volumes
 from volume.memory import MemoryVolumes
@@ -113,6 +120,7 @@ class SimCloud:
         }
         self.running: dict[str, str] = {}
         self.ready: dict[str, asyncio.Event] = {}
+        self.unreachable: set[str] = set()  # Machines whose node daemon does not respond.
         self._start_count = 0
         self.volumes = MemoryVolumes(lambda: int(world.loop.now * 1e6))
         self.exports = FakeExports(self.volumes.for_service(BLOCK_STORAGE), self._count_guests)
@@ -168,6 +176,19 @@ class SimCloud:
         task = loop.run_as(process, lambda: loop.create_task(main(machine)))
         task.add_done_callback(partial(self._on_process_exit, process))
 
+    def cut_power(self, host: str) -> None:
+        """Stop a host's agent and guests. The host is unreachable until `restore_power`."""
+        self.unreachable.add(host)
+        self.world.kill(self.running.pop(host))
+        for machine in self.hypervisors[host].machines.values():
+            if machine.power == RUNNING:
+                machine.power = CRASHED
+
+    def restore_power(self, host: str) -> None:
+        """Boot a host after `cut_power`."""
+        self.unreachable.discard(host)
+        self.start(host)
+
     def _on_process_exit(self, process: str, task: asyncio.Task[None]) -> None:
         """Record an unexpected process exit as a violation. The supervisor restarts it."""
         if not task.cancelled():
@@ -186,6 +207,8 @@ class SimCloud:
         context.provide(Nodes, FakeNodes(remote_proxy(self.exports, "exports")))
         context.provide(Chunks, remote_proxy(self.chunks, "backups"))
         context.provide(HostAgents, FakeAgents())
+        cluster = FakeCluster([*self.nodes, *self.hosts], self.unreachable)
+        context.provide(ClusterNodes, remote_proxy(cluster, "probes", daemon=False))
         context.provide(Measures, remote_proxy(LocalMeasures(self.points), "measures"))
 
     async def _run_api(self, node: str) -> None:

@@ -1,4 +1,5 @@
 - POST /host/node:
+- POST /host/node/shutdown:
 - PUT /host/node/firmware/<server>:
 - POST /metadata/<port>/openstack/latest/password:
 - POST /v2.1/servers: {server: {name: x, imageRef: <image>, flavorRef: <flavor>, networks: [{uuid: <network>}]}}

@@ -14,9 +14,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from sim.plane import evacuation_scenarios, scenarios
 from sim.plane.mutants import MUTANTS
 from sim.plane.run import Outcome, Scenario
-from sim.plane.scenarios import STORIES
 
 ROOT = Path(__file__).parents[2]
 QUICK_SEEDS = 4
@@ -59,10 +59,24 @@ def run() -> Iterator[Run]:
     runner.close()
 
 
-@pytest.mark.parametrize("story", sorted(STORIES))
+@pytest.mark.parametrize("story", sorted(scenarios.STORIES))
 def test_regression_scenario_passes(run: Run, story: str) -> None:
     """Each scripted scenario reproduces a past bug and must violate no invariant."""
     assert not run(Scenario(0, story)).wrong
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_servers_are_evacuated_exactly_once(nodes: int) -> None:
+    """Run the host failures with one API process, and with two that compete."""
+    runner = Runner(nodes)
+    try:
+        violations = {
+            story: runner(Scenario(0, story)).wrong for story in evacuation_scenarios.STORIES
+        }
+    finally:
+        runner.close()
+    assert not any(violations.values()), violations
 
 
 @pytest.mark.parametrize("seed", range(QUICK_SEEDS))

@@ -97,6 +97,9 @@ TARGETS = {
         "Real guests: evacuation, joining nodes, metering",
         "system/test_growth.py system/test_hosts.py system/test_metering.py",
     ),
+    "guests-evacuation": Target(
+        "Real guests: automatic evacuation, stale hosts, `node drain`", "system/test_evacuation.py"
+    ),
     "guests-debian": Target(
         "Real guests: Debian with cloud-init and the metadata service",
         "system/test_cloud_image.py::*[metadata-service]",

@@ -1,0 +1,1 @@
+"""Evacuation of servers from failed hosts, on request and automatically."""
