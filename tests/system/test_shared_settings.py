@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import unquote
 
@@ -24,23 +23,11 @@ DENY = 'create_network: "!"\n'
 SETTLE_S = 90
 
 
-class Server(PostgresServer):
-    """A server that restarts outside the lab's namespaces, whose processes end with the lab."""
-
-    def __init__(self, outside: ThreadPoolExecutor) -> None:
-        self._outside = outside
-        super().__init__()
-
-    def _start(self) -> None:
-        self._outside.submit(super()._start).result()
-
-
 @pytest.fixture
 def server() -> Iterator[PostgresServer]:
-    with ThreadPoolExecutor(1) as outside:
-        server = Server(outside)
-        yield server
-        server.stop()
+    server = PostgresServer()
+    yield server
+    server.stop()
 
 
 def wait_for(subject: str, condition: Callable[[], object]) -> None:
