@@ -129,16 +129,20 @@ def role_duties(env: Env, sources: NodeMetrics, store: ClusterStore, fence: Fenc
 
 async def join_cluster(env: Env, sources: NodeMetrics, trust: Trust, role: Role) -> Loops:
     """Start the server for other nodes, and return the loops that only a cluster's nodes run."""
+    from noded.database_cluster.metrics import DatabaseMetrics  # A single machine never needs it.
+
     installation, cluster = sources.installation, sources.cluster
     server = NodeServer(env, installation, trust, sources.agent.request_pass)
     await server.listen()
     sources.gossip = Gossip(env, installation, trust, cluster.install, role.stage_returning_devices)
+    sources.database = DatabaseMetrics(env, installation, trust)
 
     def install_newest_ring() -> None:
         cluster.install(sources.rings.newest())
 
     return (
         sources.gossip.run_forever(),
+        sources.database.refresh_forever(),
         role.follow_database(install_newest_ring),
         follow_shared_settings(installation, trust),
         daemon.watch_membership(trust, server.frames),

@@ -9,6 +9,7 @@ import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
+from typing import TYPE_CHECKING
 
 from core.backup_status import STORE, read_status
 from core.data_format import DATA_FORMAT
@@ -24,6 +25,9 @@ from store.cluster import Cluster
 from store.rebalance.conductor import Conductor
 from store.repair.agent import Agent
 
+if TYPE_CHECKING:
+    from noded.database_cluster.metrics import DatabaseMetrics
+
 
 @cache
 def _release_version() -> str:
@@ -36,7 +40,8 @@ def _release_version() -> str:
 class NodeMetrics:
     """The sources of the node daemon's metrics.
 
-    Only the primary node has a `conductor`, and only the nodes of a cluster have `gossip`.
+    Only the primary node has a `conductor`, and only the nodes of a cluster have `gossip` and
+    `database`.
     """
 
     installation: Installation
@@ -47,6 +52,7 @@ class NodeMetrics:
     rings: RingFiles
     conductor: Conductor | None = None
     gossip: Gossip | None = None
+    database: DatabaseMetrics | None = None
 
     def device_names(self) -> list[str]:
         """Return the names of the devices that the ring assigns to this node."""
@@ -57,6 +63,8 @@ class NodeMetrics:
         """Yield the current samples."""
         yield from self._node_samples()
         yield from self._replication_samples()
+        if self.database is not None:
+            yield from self.database.collect()
         if self.conductor is None:
             return
         for samples in (self._rebalance_samples(self.conductor), self._backup_samples()):
@@ -67,6 +75,7 @@ class NodeMetrics:
     def _node_samples(self) -> Iterator[Sample]:
         yield catalog.CLOCK.sample(self.cluster.env.wall_us() / 1e6)
         yield catalog.BUILD_INFO.sample(1, _release_version(), str(DATA_FORMAT))
+        yield catalog.PRIMARY_NODE.sample(self.conductor is not None)
         reachable, unreachable = (0, 0) if self.gossip is None else self.gossip.peer_counts()
         yield catalog.PEERS.sample(reachable, "reachable")
         yield catalog.PEERS.sample(unreachable, "unreachable")

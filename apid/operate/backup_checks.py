@@ -10,6 +10,8 @@ from core.duration import duration
 from core.installation import Installation
 from noded.backup.contents import is_primary, keys_digest
 from noded.backup.recovery_key import was_shown
+from noded.cluster_state.checkout import has_controllers
+from noded.primary import membership_of
 
 GRACE_HOURS = 24  # A copy is recent until this long after the next one was due.
 GUIDE = "docs/operations/backup.md"
@@ -36,6 +38,8 @@ def check_backups(
     if (backup_directory(installation) / UNCHECKED_RESTORE).exists():
         text = f"the cloud was restored from a backup: run `{command('check cloud')}`"
         yield Finding("restore", True, text, note=True)
+    if has_controllers(installation) and membership_of(installation).keeper != config.node:
+        return  # The status file dates from a time when this controller was the primary node.
     if not was_shown(installation):
         yield Finding("recovery key", True, f"not saved yet: {key_advice(command)}", note=True)
     for destination, message in status.errors.items():

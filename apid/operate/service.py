@@ -158,7 +158,12 @@ class Service:
 
     async def _run_health_checks(self) -> Health:
         rows = await self.env.offload(lambda: processes(self.installation))
-        findings = await health_checks.check_cloud(self.env, self.installation, rows, self._agents)
+        # Both wait for a node that is down.
+        findings, ha_findings = await asyncio.gather(
+            health_checks.check_cloud(self.env, self.installation, rows, self._agents),
+            self._check_high_availability(),
+        )
+        findings += ha_findings
         backups = await self.env.offload(
             partial(backup_findings, self.installation, self.env.wall_us())
         )
@@ -170,6 +175,14 @@ class Service:
                 lambda: list(check_shared_settings(self.installation))
             )
         return Health(findings, rows, self.env.wall_us())
+
+    async def _check_high_availability(self) -> list[health_checks.Finding]:
+        config = self.installation.config()
+        if not config.database or config.cluster_listen is None:
+            return []
+        from apid.operate.ha_checks import check_high_availability
+
+        return await check_high_availability(self.env, self.installation)
 
     async def _agents(self) -> list[dict[str, Any]]:
         """Return the agents that the network service lists, or none if it is disabled."""

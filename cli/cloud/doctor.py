@@ -78,8 +78,12 @@ def check_installation(installation: Installation) -> Iterator[Finding]:
         check_cloud(env, installation, rows, lambda: fetch_network_agents(env, installation))
     )
     config = installation.config()
-    if config.database and config.cluster_listen is not None and is_serving(rows, "apid"):
-        yield from check_floating_ips(installation)
+    if config.database and config.cluster_listen is not None:
+        from apid.operate.ha_checks import check_high_availability
+
+        yield from asyncio.run(check_high_availability(env, installation))
+        if is_serving(rows, "apid"):
+            yield from check_floating_ips(installation)
     if runs_guests(installation.config().without) and installation.separate_agents():
         yield from check_separate_agents(installation, rows)
     elif runs_guests(installation.config().without) and is_serving(rows, "apid"):

@@ -70,6 +70,9 @@ PEERS = _node.gauge(
     "Other nodes of the cluster, by the result of the latest poll: reachable or unreachable.",
     "state",
 )
+PRIMARY_NODE = _node.gauge(
+    "primary_node", "1 if this node performs the duties of the primary node, otherwise 0."
+)
 CERTIFICATE_EXPIRY = _node.gauge(
     "certificate_expiry_timestamp_seconds",
     "Unix time at which the HTTPS certificate expires. Absent without a certificate.",
@@ -200,6 +203,31 @@ LIFECYCLE_ACTIONS = _replication.counter(
     "lifecycle_actions_total",
     "Actions of bucket lifecycle rules: expire_object, expire_version, abort_upload or transition.",
     "action",
+)
+
+_database = _Section("Database cluster")
+CONTROLLER_UP = _database.gauge(
+    "controller_up",
+    "1 if a controller's component works: etcd with a quorum, or postgresql as the primary or a "
+    "synchronous standby. Every controller reports this section, for all three controllers.",
+    "controller",
+    "component",
+)
+DATABASE_PRIMARY = _database.gauge(
+    "database_primary", "1 if the controller runs the PostgreSQL primary.", "controller"
+)
+DATABASE_STANDBYS = _database.gauge(
+    "database_synchronous_standbys",
+    "Standbys that can confirm a commit. Absent while no PostgreSQL primary is reachable.",
+)
+DATABASE_LAG = _database.gauge(
+    "database_lag_bytes", "WAL that a standby has not replayed yet.", "controller"
+)
+DATABASE_FREE = _database.gauge(
+    "database_free_bytes", "Free space on the disk of etcd and PostgreSQL.", "controller"
+)
+DATABASE_SIZE = _database.gauge(
+    "database_disk_size_bytes", "Size of the disk of etcd and PostgreSQL.", "controller"
 )
 
 _control_plane = _Section("Control plane")

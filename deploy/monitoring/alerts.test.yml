@@ -338,6 +338,122 @@ tests:
         exp_samples:
           - {labels: '{job="ringstack",node="a"}', value: 1}
 
+  - name: RingstackControllerDown
+    interval: 1m
+    input_series:
+      - series: ringstack_controller_up{job="ringstack",node="a",controller="a",component="etcd"}
+        values: 1x10
+      - series: ringstack_controller_up{job="ringstack",node="b",controller="a",component="etcd"}
+        values: 1 0x10
+      - series: ringstack_controller_up{job="ringstack",node="a",controller="b",component="postgresql"}
+        values: 1 0x10
+    alert_rule_test:
+      - {alertname: RingstackControllerDown, eval_time: 5m, exp_alerts: []}
+    promql_expr_test:
+      - expr: |
+          sum without (alertname, alertstate, severity)
+            (ALERTS{alertname="RingstackControllerDown", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{job="ringstack",controller="b"}', value: 1}
+
+  - name: RingstackNoQuorum
+    interval: 1m
+    input_series:
+      - series: ringstack_controller_up{job="ringstack",node="a",controller="a",component="etcd"}
+        values: 1 0x10
+      - series: ringstack_controller_up{job="ringstack",node="a",controller="b",component="etcd"}
+        values: 1 0x10
+      - series: ringstack_controller_up{job="ringstack-2",node="a",controller="a",component="etcd"}
+        values: 1x10
+      - series: ringstack_controller_up{job="ringstack-2",node="a",controller="b",component="etcd"}
+        values: 1x10
+      - series: ringstack_controller_up{job="ringstack-2",node="c",controller="c",component="etcd"}
+        values: 1 0x10
+    alert_rule_test:
+      - {alertname: RingstackNoQuorum, eval_time: 1m, exp_alerts: []}
+    promql_expr_test:
+      - expr: |
+          sum without (alertname, alertstate, severity)
+            (ALERTS{alertname="RingstackNoQuorum", alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{job="ringstack"}', value: 1}
+
+  - name: RingstackNoSynchronousStandby
+    interval: 1m
+    input_series:
+      - series: ringstack_database_synchronous_standbys{job="ringstack",node="a"}
+        values: 2 0x10
+      - series: ringstack_database_synchronous_standbys{job="ringstack-2",node="a"}
+        values: 2 1x10
+    alert_rule_test:
+      - {alertname: RingstackNoSynchronousStandby, eval_time: 1m, exp_alerts: []}
+    promql_expr_test:
+      - expr: |
+          sum without (alertname, alertstate, severity)
+            (ALERTS{alertname="RingstackNoSynchronousStandby", alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{job="ringstack"}', value: 1}
+
+  - name: RingstackReplicationLag
+    interval: 1m
+    input_series:
+      - series: ringstack_database_lag_bytes{job="ringstack",node="a",controller="b"}
+        values: 0 50000000x15
+      - series: ringstack_database_lag_bytes{job="ringstack",node="a",controller="c"}
+        values: 0 50000000 1000x15
+    alert_rule_test:
+      - {alertname: RingstackReplicationLag, eval_time: 10m, exp_alerts: []}
+    promql_expr_test:
+      - expr: |
+          sum without (alertname, alertstate, severity)
+            (ALERTS{alertname="RingstackReplicationLag", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{job="ringstack",controller="b"}', value: 1}
+
+  - name: RingstackNoPrimaryNode
+    interval: 1m
+    input_series:
+      - series: ringstack_primary_node{job="ringstack",node="a"}
+        values: 1 0x10
+      - series: ringstack_primary_node{job="ringstack-2",node="a"}
+        values: 1 0x10
+      - series: ringstack_primary_node{job="ringstack-2",node="b"}
+        values: 0 0 1x10
+    alert_rule_test:
+      - {alertname: RingstackNoPrimaryNode, eval_time: 5m, exp_alerts: []}
+    promql_expr_test:
+      - expr: |
+          sum without (alertname, alertstate, severity)
+            (ALERTS{alertname="RingstackNoPrimaryNode", alertstate="firing"})
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{job="ringstack"}', value: 1}
+
+  - name: RingstackDatabaseSpaceLow
+    interval: 1m
+    input_series:
+      - series: ringstack_database_disk_size_bytes{job="ringstack",node="a",controller="a"}
+        values: 100x15
+      - series: ringstack_database_disk_size_bytes{job="ringstack",node="a",controller="b"}
+        values: 100x15
+      - series: ringstack_database_free_bytes{job="ringstack",node="a",controller="a"}
+        values: 50 10x15
+      - series: ringstack_database_free_bytes{job="ringstack",node="a",controller="b"}
+        values: 50 20x15
+    alert_rule_test:
+      - {alertname: RingstackDatabaseSpaceLow, eval_time: 10m, exp_alerts: []}
+    promql_expr_test:
+      - expr: |
+          sum without (alertname, alertstate, severity)
+            (ALERTS{alertname="RingstackDatabaseSpaceLow", alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - {labels: '{job="ringstack",controller="a"}', value: 1}
+
   - name: RingstackJobBacklog
     interval: 1m
     input_series:

@@ -210,6 +210,81 @@ groups:
             Read `ringstack logs apid`. Check the PostgreSQL server, or the free space in the data
             directory.
 
+      - alert: RingstackControllerDown
+        expr: |
+          count by (job, controller) (
+            max by (job, controller, component) (ringstack_controller_up) == 0
+          )
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            etcd or PostgreSQL on controller {{ $labels.controller }} does not work.
+          remedy: >-
+            Run `ringstack ha status`. Start the node, or use `ringstack ha replace` if it is lost.
+
+      - alert: RingstackNoQuorum
+        expr: max by (job) (sum by (job, node) (ringstack_controller_up{component="etcd"})) < 2
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            Fewer than two etcd members have a quorum, so PostgreSQL has no primary.
+          remedy: >-
+            Run `ringstack ha status`. Start the controllers that are down, or repair the network
+            between them.
+
+      - alert: RingstackNoSynchronousStandby
+        expr: max by (job) (ringstack_database_synchronous_standbys) == 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            PostgreSQL has no synchronous standby, so no change can be committed.
+          remedy: >-
+            Run `ringstack ha status`, and read `ringstack logs patroni` on the standbys.
+
+      - alert: RingstackReplicationLag
+        expr: max by (job, controller) (ringstack_database_lag_bytes) > 16 * 1024 * 1024
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The PostgreSQL standby on {{ $labels.controller }} is {{ $value | humanize1024 }}B
+            behind.
+          remedy: >-
+            Check the disk, the CPU load and the network of the node, and read `ringstack logs
+            patroni`.
+
+      - alert: RingstackNoPrimaryNode
+        expr: max by (job) (ringstack_primary_node) == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            No node performs the duties of the primary node.
+          remedy: >-
+            Run `ringstack doctor`, and read `ringstack logs noded` on the controllers.
+
+      - alert: RingstackDatabaseSpaceLow
+        expr: |
+          min by (job, controller) (ringstack_database_free_bytes / ringstack_database_disk_size_bytes)
+            < 0.15
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            The database disk of {{ $labels.controller }} has {{ $value | humanizePercentage }} free
+            space.
+          remedy: >-
+            Free some space on the node, because etcd and PostgreSQL stop on a full disk.
+
       - alert: RingstackJobBacklog
         expr: max by (job, queue) (ringstack_job_wait_seconds) > 300
         for: 10m

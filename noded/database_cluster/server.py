@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import shutil
 from collections.abc import Callable
+
+import msgspec
 
 from core.env import Env
 from core.errors import Forbidden, Refused, Unavailable
@@ -21,6 +24,7 @@ from noded.database_cluster.inspection import inspect_node, supervised_daemons
 from noded.database_cluster.layout import CLIENT, ETCD, PATRONI, SHARED_FORMAT
 from noded.database_cluster.local_member import LocalMember
 from noded.database_cluster.record import read_record
+from noded.database_cluster.seat_files import seat_directory
 from noded.database_cluster.verdict import ControllerHealth
 
 log = logging.getLogger("ringstack.noded")
@@ -86,7 +90,9 @@ class DatabaseServer:
         for name in (ETCD, PATRONI):
             if daemons.get(name, "").startswith("waiting"):
                 raise Unavailable("Waiting", f"{name} is {daemons[name]}")
-        return await LocalMember(self._installation).health()
+        report = await LocalMember(self._installation).health()
+        disk = shutil.disk_usage(seat_directory(self._installation, record))
+        return msgspec.structs.replace(report, free_bytes=disk.free, size_bytes=disk.total)
 
     def _enroll(self, caller: str, public_key: bytes) -> messages.Enrollment:
         from noded.database_cluster import certificates  # Imports the certificate library.

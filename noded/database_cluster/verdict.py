@@ -26,6 +26,8 @@ class ControllerHealth(msgspec.Struct, frozen=True):
         timeline: PostgreSQL's timeline, which each failover raises.
         wal_bytes: The WAL position that the server has written or replayed.
         standbys: On the primary, the `sync_state` of each streaming standby by node name.
+        free_bytes: The free space on the disk of etcd and PostgreSQL.
+        size_bytes: The size of that disk, or 0 if it is unknown.
     """
 
     name: str
@@ -39,6 +41,8 @@ class ControllerHealth(msgspec.Struct, frozen=True):
     timeline: int = 0
     wal_bytes: int = 0
     standbys: dict[str, str] = {}
+    free_bytes: int = 0
+    size_bytes: int = 0
 
 
 class Health(msgspec.Struct, frozen=True):
@@ -61,11 +65,16 @@ class Health(msgspec.Struct, frozen=True):
 
     def is_working(self, name: str) -> bool:
         """Return True if a controller votes in etcd and is the primary or a synchronous standby."""
-        reports = {report.name: report for report in self.controllers}
-        primary = reports.get(self.database_primary)
-        if primary is None or name not in reports or not reports[name].has_etcd_quorum:
-            return False
-        return name == primary.name or name in _synchronous_standbys(primary)
+        votes = any(report.name == name and report.has_etcd_quorum for report in self.controllers)
+        return votes and self.serves_database(name)
+
+    def serves_database(self, name: str) -> bool:
+        """Return True if a controller runs the primary or a synchronous standby."""
+        return any(
+            report.name == self.database_primary
+            and name in {report.name, *synchronous_standbys(report)}
+            for report in self.controllers
+        )
 
 
 def assess(controllers: Sequence[ControllerHealth]) -> Health:
@@ -91,14 +100,15 @@ def assess(controllers: Sequence[ControllerHealth]) -> Health:
     if primary is None:
         verdict = UNAVAILABLE
         problems.insert(0, "no reachable controller runs the PostgreSQL primary")
-    elif not _synchronous_standbys(primary):
+    elif not synchronous_standbys(primary):
         verdict = UNAVAILABLE
         problems.insert(0, "writes wait, because PostgreSQL has no synchronous standby")
     primary_name = "" if primary is None else primary.name
     return Health(verdict, tuple(problems), primary_name, tuple(controllers), lag_bytes)
 
 
-def _synchronous_standbys(primary: ControllerHealth) -> list[str]:
+def synchronous_standbys(primary: ControllerHealth) -> list[str]:
+    """Return the nodes whose standbys can confirm a commit of the primary."""
     return [name for name, state in primary.standbys.items() if state in {"quorum", "sync"}]
 
 
@@ -114,7 +124,7 @@ def _problems_of(
     if not report.role:
         problems.append(f"PostgreSQL on node {name} is not ready ({report.state})")
     elif primary is not None and report is not primary:
-        if name not in _synchronous_standbys(primary):
+        if name not in synchronous_standbys(primary):
             problems.append(f"PostgreSQL on node {name} is not a synchronous standby")
         elif lag_bytes > LAG_BYTES_MAX:
             problems.append(f"PostgreSQL on node {name} is {lag_bytes >> 20} MiB behind")
