@@ -29,6 +29,7 @@ from noded.backup.job import back_up, back_up_to_file
 from noded.backup.retention import NAME, archive_name
 from noded.backup.snapshot import check_integrity
 from noded.cluster_state.checkout import has_controllers
+from noded.database_cluster.record import is_managed
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 KEY_FILE_CHARS_MAX = 1 << 16
@@ -76,6 +77,8 @@ def create(data: Path, output: Path | None) -> None:
     on_primary = is_primary(installation)
     if output is None and not (on_primary and installation.supervisor_pid()):
         reason = "the cloud is not running" if on_primary else "this is not the primary node"
+        if not on_primary and has_controllers(installation):
+            reason = "this is not a controller node"
         raise Conflict("NoDestination", f"{reason}: pass --output FILE to back up this node")
     if output is not None:
         _check_new_file(output)
@@ -178,6 +181,12 @@ def verify(
     metavar="URL",
     help="Use this PostgreSQL database instead of the archived URL.",
 )
+@click.option(
+    "--sqlite-on",
+    default="",
+    metavar="NODE",
+    help="Controllers are lost: end high availability, with NODE as the primary node.",
+)
 @click.option("--keep-database", is_flag=True, help="PostgreSQL is intact: restore only the files.")
 @click.option("--database-only", is_flag=True, help="The files are intact: restore the database.")
 @click.option("--allow-missing-devices", is_flag=True, help="Restore although devices are lost.")
@@ -187,34 +196,49 @@ def restore(
     key_file: TextIO | None,
     source: str | None,
     database_url: str,
+    sqlite_on: str,
     **flags: bool,
 ) -> None:
     """Restore the data directory of a stopped cloud. The devices are not changed.
 
     ARCHIVE is a file or a name from `ringstack backup list`. It defaults to the newest archive on
     the devices. Without --key-file, the command prompts for the recovery key.
+
+    In a highly available cloud, --database-only runs on a controller while all nodes are running.
     """
     from cli.backup.restore import Restore, RestoreOptions, check_target
 
     installation = Installation(data)
     if flags["database_only"] and sum(flags.values()) > 1:
         raise click.UsageError("--database-only keeps the files and the devices as they are")
+    if sqlite_on and (database_url or flags["keep_database"]):
+        raise click.UsageError("--sqlite-on replaces the PostgreSQL database")
     if database_url:
         check_database_url(database_url)
-    options = RestoreOptions(_find_devices(devices), database_url, **flags)
+    options = RestoreOptions(_find_devices(devices), database_url, sqlite_on, **flags)
     check_target(installation, options)
     key = _recovery_key(installation, key_file)
     with tempfile.TemporaryDirectory(prefix="backup-") as scratch:
         members, manifest = _open_archive(installation, devices, source, key, Path(scratch))
         _progress(f"restoring {_summary(manifest)}")
-        Restore(installation, members, manifest, options, click.echo).run()
+        restoring = Restore(installation, members, manifest, options, click.echo)
+        restoring.run()
     click.echo(f"restored {installation.data}")
-    if manifest.database and not options.keep_database:
+    if restoring.restores_database:
         click.echo(
             "Users, passwords and access keys are as at the backup: repeat later revocations.\n"
             "Newer volumes and images stay on the devices, and the next start lists them."
         )
-    click.echo(f"To start the cloud, run `{command_line_for(installation)('up')}`.")
+    command = command_line_for(installation)
+    if installation.supervisor_pid():
+        click.echo(f"The APIs start within seconds. Then run `{command('check cloud')}`.")
+        return
+    click.echo(f"To start the cloud, run `{command('up')}`.")
+    if is_managed(installation.config().database):
+        click.echo(
+            "The database was not restored. If all controllers have lost it, start them, and run "
+            f"`{command('backup restore --database-only')}`."
+        )
 
 
 @backup.command("adopt-volume")

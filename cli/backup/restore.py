@@ -20,8 +20,8 @@ from pathlib import Path
 
 import msgspec
 
-from cli.backup import preconditions
-from cli.backup.database import cancel_operations, has_tables, import_snapshot
+from cli.backup import preconditions, without_ha
+from cli.database_snapshot import cancel_operations, has_tables, import_snapshot
 from cli.fsck.offline import lock_device
 from cli.settings.file import SettingsFile
 from core.auth import keyring
@@ -37,6 +37,8 @@ from noded.backup.contents import is_primary, selected_files
 from noded.backup.create import copy_durably
 from noded.backup.recovery_key import mark_shown
 from noded.cluster_state.checkout import has_controllers
+from noded.database_cluster.record import is_managed
+from noded.primary import membership_of
 from ring.store import local_devices
 
 Report = Callable[[str], None]
@@ -51,10 +53,12 @@ class RestoreOptions:
     Attributes:
         devices: The devices from which the archive was read, if any.
         database_url: A PostgreSQL database that replaces the one in the archived settings.
+        sqlite_on: The node that becomes the primary node of a cloud that leaves high availability.
     """
 
     devices: Sequence[Path] = ()
     database_url: str = ""
+    sqlite_on: str = ""
     keep_database: bool = False
     database_only: bool = False
     allow_missing_devices: bool = False
@@ -83,6 +87,14 @@ class _StagedInstallation(Installation):
 
 def check_target(target: Installation, options: RestoreOptions) -> None:
     """Raise Refused if the cloud is running, or if it exists and would be overwritten."""
+    if options.database_only and not options.sqlite_on and is_managed(target.config().database):
+        if target.supervisor_pid() is None:
+            raise Conflict(
+                "NotRunning",
+                "the nodes of a highly available cloud create the new database cluster: start all "
+                "controllers with `ringstack up`, and repeat the command",
+            )
+        return
     preconditions.check_stopped(target)
     if options.database_only:
         target.config()
@@ -112,7 +124,12 @@ class Restore:
         self._report = report
         self._staged = _StagedInstallation(members / archive.DATA, target)
         self._snapshot = members / archive.DATABASE
-        self._restores_database = bool(manifest.database) and not options.keep_database
+        # A managed database can be restored only when all controllers have their files again.
+        self._is_managed = is_managed(self._staged.config().database)
+        is_deferred = self._is_managed and not (options.database_only or options.sqlite_on)
+        self.restores_database = bool(manifest.database) and not (
+            options.keep_database or is_deferred
+        )
 
     def run(self) -> None:
         """Check all preconditions, and then restore.
@@ -127,11 +144,18 @@ class Restore:
                 "NotPostgresql",
                 "the archived cloud uses SQLite: omit --database and --keep-database",
             )
-        cancelled = cancel_operations(self._snapshot) if self._restores_database else []
+        config = (self._target if options.database_only else self._staged).config()
+        if options.database_url and is_managed(config.database):
+            raise Refused(
+                "Managed", "`ringstack ha` manages this cloud's database: omit --database"
+            )
+        cancelled = cancel_operations(self._snapshot) if self.restores_database else []
         if options.database_only:
             self._restore_database()
         else:
             self._restore_directory()
+            if options.sqlite_on:
+                self._restore_database()
         for operation in cancelled:
             self._report(f"cancelled an operation that was in progress at the backup: {operation}")
 
@@ -143,10 +167,21 @@ class Restore:
                 f"the archive belongs to cloud {self._manifest.installation}, but {target.data} "
                 f"holds cloud {config.installation}: use an archive of that cloud",
             )
-        if not self._manifest.database or not is_primary(target):
+        if not self._manifest.database or not (is_primary(target) or self._options.sqlite_on):
             raise Refused(
                 "NoDatabase", "restore the database on the primary node, from that node's archive"
             )
+        if self._options.sqlite_on:
+            self._leave_high_availability(self._options.sqlite_on)
+            return
+        if has_controllers(target) and not has_controllers(self._staged):
+            raise _older_than_high_availability()
+        if is_managed(config.database):
+            from cli.backup.managed_database import ManagedRestore
+
+            restore = ManagedRestore(target, self._report)
+            asyncio.run(restore.run(self._snapshot, lambda: self._prepare_first_start(target)))
+            return
         preconditions.check_nodes_stopped(target, all_nodes=True)
         url = self._options.database_url or config.database
         if url and asyncio.run(has_tables(url)):
@@ -161,6 +196,25 @@ class Restore:
                 self._import(url)
             else:
                 self._replace_sqlite(target.database_file)
+
+    def _leave_high_availability(self, primary: str) -> None:
+        target, config = self._target, self._target.config()
+        without_ha.check_primary(target, self._staged, primary)
+        preconditions.check_nodes_stopped(target, all_nodes=True)
+        if config.node == primary:
+            if self._manifest.database == "postgresql":
+                self._report("converting the database to SQLite")
+                converted = self._members / "converted.sqlite"
+                without_ha.convert_snapshot(self._snapshot, converted)
+                self._snapshot = converted
+            self._prepare_first_start(target)
+            self._replace_sqlite(target.database_file)
+        without_ha.leave_controllers(target, self._staged, primary)
+        identity = without_ha.primary_identity_url(
+            config, self._staged.config(), membership_of(target), primary
+        )
+        _change_settings(target, {"database": "", "identity": identity})
+        self._report(f"high availability is off, and {primary} is the primary node")
 
     def _replace_sqlite(self, path: Path) -> None:
         """Replace the database file. After a failed copy, the previous database is still whole."""
@@ -180,16 +234,24 @@ class Restore:
 
     def _restore_directory(self) -> None:
         staged, previous = self._staged, self._read_marker()
+        had_controllers = has_controllers(staged)
         devices = self._check_devices()
+        if self._options.sqlite_on:
+            without_ha.check_primary(staged, staged, self._options.sqlite_on)
+        elif has_controllers(staged) and not had_controllers:
+            raise _older_than_high_availability()
+        elif had_controllers and not has_controllers(staged):
+            text = "the cloud has left high availability since the archive: pass --sqlite-on"
+            raise Refused("OlderThanCluster", f"{text} {membership_of(staged).keeper}")
         with contextlib.ExitStack() as locks:
             for path in devices:
                 locks.enter_context(lock_device(path))
             self._adjust_settings()
-            preconditions.check_nodes_stopped(staged, all_nodes=self._restores_database)
+            preconditions.check_nodes_stopped(staged, all_nodes=self.restores_database)
             import_id, needs_import = self._check_postgresql(previous)
             mark_shown(staged)
-            self._prepare_first_start(staged)
-            if self._manifest.database == "sqlite":
+            self._prepare_first_start(staged, replace_keys=not self._is_managed)
+            if self._manifest.database == "sqlite" and not self._options.sqlite_on:
                 self._snapshot.replace(staged.database_file)
             paths = (path for path in staged.data.rglob("*") if path.is_file())
             files = sorted(str(path.relative_to(staged.data)) for path in paths)
@@ -255,7 +317,7 @@ class Restore:
     def _check_postgresql(self, previous: _Marker) -> tuple[str, bool]:
         """Return the marker's `import_id`, and whether the snapshot still has to be imported."""
         url = self._staged.config().database
-        if not url:
+        if not url or self._is_managed or self._options.sqlite_on:
             return "", False
         is_empty = not asyncio.run(has_tables(url))
         if self._options.keep_database:
@@ -273,8 +335,10 @@ class Restore:
         self._report("importing the database into PostgreSQL")
         asyncio.run(import_snapshot(self._snapshot, url))
 
-    def _prepare_first_start(self, installation: Installation) -> None:
-        """Request a consistency check, and invalidate all tokens.
+    def _prepare_first_start(
+        self, installation: Installation, *, replace_keys: bool = True
+    ) -> None:
+        """Request a consistency check, and with `replace_keys` invalidate all tokens.
 
         A token that was revoked after the backup would otherwise be valid again.
         """
@@ -282,6 +346,8 @@ class Restore:
             return  # The primary node distributes the token keys.
         make_directory(backup_directory(installation))
         write_durably(backup_directory(installation) / UNCHECKED_RESTORE, b"")
+        if not replace_keys:
+            return
         with keyring.locked(installation.keys):
             env, number = RealEnv(), 1
             if has_controllers(installation):  # The keyring with the highest number wins.
@@ -343,4 +409,12 @@ def _database_not_empty() -> Conflict:
         "DatabaseNotEmpty",
         "the PostgreSQL database is not empty. If it is intact, pass --keep-database to restore "
         "only the files. Otherwise, create an empty database and select it with --database",
+    )
+
+
+def _older_than_high_availability() -> Refused:
+    return Refused(
+        "OlderThanCluster",
+        "the archive is from before `ringstack ha enable`: use a newer archive, or pass "
+        "--sqlite-on NODE to restore the cloud without high availability",
     )

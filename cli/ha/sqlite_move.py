@@ -16,7 +16,7 @@ from pathlib import Path
 import click
 
 from apid.services import SCHEMA_OWNERS
-from cli.backup.database import decoded_rows, import_snapshot
+from cli.database_snapshot import decoded_rows, import_snapshot
 from cli.ha.nodes import retry
 from core import node_ports
 from core.errors import Corrupt, Unavailable, describe
@@ -57,7 +57,7 @@ async def move_to_postgresql(installation: Installation, cluster_id: str) -> Non
     assert config.cluster_listen is not None
     url = managed_url(installation, config.cluster_listen)
     click.echo("Creating the PostgreSQL database")
-    await retry(lambda: create_empty_database(installation), CONNECT_S)
+    await retry(lambda: create_database(installation, replace=True), CONNECT_S)
     snapshot = installation.data / "scratch" / "ha-snapshot.db"
     make_directory(snapshot.parent)
     serial_columns = _serial_columns()  # This imports all services, so it precedes the pause.
@@ -75,8 +75,12 @@ async def move_to_postgresql(installation: Installation, cluster_id: str) -> Non
         click.echo("This node now uses PostgreSQL")
 
 
-async def create_empty_database(installation: Installation) -> None:
-    """Create the role and an empty database, replacing any earlier one. Raises Unavailable."""
+async def create_database(installation: Installation, *, replace: bool) -> None:
+    """Create the role and an empty database. An existing database is kept unless `replace` is set.
+
+    Raises:
+        Unavailable: PostgreSQL does not respond.
+    """
     import asyncpg
 
     member = LocalMember(installation)
@@ -95,8 +99,11 @@ async def create_empty_database(installation: Installation) -> None:
         try:
             if not await connection.fetchval("SELECT 1 FROM pg_roles WHERE rolname = $1", ROLE):
                 await connection.execute(f"CREATE ROLE {ROLE} LOGIN")
-            await connection.execute(f"DROP DATABASE IF EXISTS {DATABASE} WITH (FORCE)")
-            await connection.execute(f"CREATE DATABASE {DATABASE} OWNER {ROLE}")
+            if replace:
+                await connection.execute(f"DROP DATABASE IF EXISTS {DATABASE} WITH (FORCE)")
+            query = "SELECT 1 FROM pg_database WHERE datname = $1"
+            if not await connection.fetchval(query, DATABASE):
+                await connection.execute(f"CREATE DATABASE {DATABASE} OWNER {ROLE}")
         finally:
             connection.terminate()
     except (asyncpg.PostgresError, asyncpg.InterfaceError, OSError) as error:

@@ -20,7 +20,7 @@ EXCLUDED = (
     *("audit", "ballast", "devices", "logs", "run", "scratch", "lost+found"),
     "cloud.db*",  # The archive holds a snapshot instead.
     *(".*.tmp", "*/.*.tmp", "*.age"),  # Unfinished writes, and other archives.
-    "ha/seats",  # The files of etcd and PostgreSQL.
+    *("ha/seats", "ha.replaced-*"),  # The files of etcd and PostgreSQL.
     "upgrading",  # The backup before an upgrade holds the state without it.
     *("backup/status.json", "backup/lock", "backup/unchecked-restore", RESTORING),
     "identity/tokens.json",  # A join token that was used after the backup must stay invalid.
@@ -56,7 +56,10 @@ def selected_files(data: Path, devices: frozenset[Path] = frozenset()) -> Iterat
 
 
 def is_primary(installation: Installation) -> bool:
-    """Return True on the node whose archives can restore the cloud: the primary or only node."""
+    """Return True on the node whose archives can restore the cloud: the primary or only node.
+
+    With high availability, this is true of every controller.
+    """
     is_clustered = installation.config().cluster_listen is not None
     return not is_clustered or (installation.identity / AUTHORITY_KEY).exists()
 

@@ -35,8 +35,9 @@ def no_cluster_state() -> Unavailable:
     """Return the error for a database that was restored from before the activation."""
     return Unavailable(
         "NoClusterState",
-        "high availability is enabled, but the database has no cluster state: run `ringstack ha "
-        "enable` again on the primary node",
+        "high availability is enabled, but the database has no cluster state: if it is empty, run "
+        "`ringstack backup restore --database-only`, or else `ringstack ha enable` on the primary "
+        "node",
     )
 
 

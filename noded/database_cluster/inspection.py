@@ -18,7 +18,7 @@ from noded.database_cluster import packages
 from noded.database_cluster.layout import Record, host_of, loopback_host
 from noded.database_cluster.messages import EXTERNAL, MANAGED, NodeReport
 from noded.database_cluster.record import is_managed, read_record
-from noded.database_cluster.seat_files import parent_directory
+from noded.database_cluster.seat_files import parent_directory, remaining_files
 
 
 def inspect_node(
@@ -43,6 +43,7 @@ def inspect_node(
         seat=None if record is None else record.seat,
         database=config.database and (MANAGED if is_managed(config.database) else EXTERNAL),
         daemons=daemons,
+        seat_files=remaining_files(installation, record),
     )
 
 

@@ -26,6 +26,7 @@ class NodeReport(msgspec.Struct, frozen=True):
         seat: The node's seat.
         database: "", "managed" or "external", as of the start of the node daemon.
         daemons: The supervised daemons, each with "" if it is ready, or else the reason.
+        seat_files: The seat's directory if it has any files of etcd or PostgreSQL, or else "".
     """
 
     wall_us: int
@@ -41,6 +42,7 @@ class NodeReport(msgspec.Struct, frozen=True):
     seat: Seat | None = None
     database: str = ""
     daemons: dict[str, str] = {}
+    seat_files: str = ""
 
 
 MANAGED, EXTERNAL = "managed", "external"

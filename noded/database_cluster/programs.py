@@ -168,7 +168,8 @@ class SeatProgram(Program):
             raise Unavailable(
                 "FilesLost",
                 f"its lost files in {directory}: mount their disk, or run `ringstack ha replace "
-                f"{name} {name}` on another controller node",
+                f"{name} {name}` on another controller node. If all controllers have lost "
+                "their files, run `ringstack backup restore --database-only`",
             )
         host = host_of(self.address).strip("[]")
         addresses = await asyncio.to_thread(socket.getaddrinfo, host, 0, type=socket.SOCK_STREAM)

@@ -111,6 +111,15 @@ def has_lost_files(installation: Installation, record: Record) -> bool:
     return not (seat_directory(installation, record) / name).is_dir()
 
 
+def remaining_files(installation: Installation, record: Record | None) -> str:
+    """Return the seat's directory if it has any files of etcd or PostgreSQL, or else ""."""
+    if record is None or not record.directory:
+        return ""
+    directory = seat_directory(installation, record)
+    names = (configuration.ETCD_DATA, configuration.POSTGRESQL_DATA)
+    return str(directory) if any(any((directory / name).glob("*")) for name in names) else ""
+
+
 def write_file(directory: Path, name: str, content: bytes) -> None:
     """Replace a file in a seat's directory, readable for the daemons' user."""
     if directory.stat().st_uid:

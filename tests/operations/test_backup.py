@@ -19,8 +19,8 @@ import pytest
 from alembic import command
 
 from authd.migrations import SCHEMA
-from cli.backup.database import import_snapshot
 from cli.cloud import compute_prerequisites
+from cli.database_snapshot import import_snapshot
 from cli.guest import image as guest_image
 from core.backup_status import read_status
 from core.installation import Installation

@@ -157,6 +157,9 @@ TARGETS = {
         "High availability: a lost primary node, a cold start, shared policies",
         "ha/test_lab.py",
     ),
+    "ha-restore": Target(
+        "Restore of a highly available cloud, and its health checks", "ha/test_restore.py"
+    ),
     "ha-roles": Target(
         "The lease of the primary node, and cluster commands on every node",
         "ha/test_primary_role.py",

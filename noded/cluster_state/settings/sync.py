@@ -7,6 +7,8 @@ import contextlib
 import logging
 from collections.abc import AsyncIterator, Iterator
 
+import sqlalchemy as sa
+
 from core.errors import Conflict, Refused, RingstackError, Unavailable, describe
 from core.installation import Installation, database_url
 from core.rpc.mtls import Trust
@@ -24,6 +26,7 @@ from noded.cluster_state.settings.state import (
     write_status,
 )
 from noded.cluster_state.settings.validation import check_file
+from noded.cluster_state.transactions import UNDEFINED_TABLE
 
 log = logging.getLogger("ringstack.noded")
 
@@ -38,6 +41,10 @@ async def _time_limit() -> AsyncIterator[None]:
             yield
     except TimeoutError:
         raise Unavailable("NoDatabase", "the database did not respond in time") from None
+    except sa.exc.DBAPIError as error:
+        if getattr(error.orig, "sqlstate", None) != UNDEFINED_TABLE:
+            raise
+        raise Unavailable("NoDatabase", "the database is empty: restore a backup") from None
 
 
 async def seed(installation: Installation, database: Database) -> None:

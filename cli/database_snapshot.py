@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +12,7 @@ import sqlalchemy as sa
 from alembic import command
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from apid.services import SCHEMA_OWNERS
+from apid.services import SCHEMA_OWNERS, ServiceEntry
 from core.errors import Refused, Unavailable, describe
 from core.sql.migration import config_of
 from noded.backup.snapshot import (
@@ -85,7 +85,7 @@ async def import_snapshot(path: Path, url: str) -> None:
     try:
         with contextlib.closing(sqlite3.connect(path)) as snapshot:
             async with engine.begin() as connection:
-                await connection.run_sync(_create_tables, snapshot)
+                await connection.run_sync(create_tables, snapshot, SCHEMA_OWNERS)
                 await _load_rows(
                     (await connection.get_raw_connection()).driver_connection, snapshot
                 )
@@ -96,9 +96,12 @@ async def import_snapshot(path: Path, url: str) -> None:
         await engine.dispose()
 
 
-def _create_tables(connection: sa.Connection, snapshot: sqlite3.Connection) -> None:
+def create_tables(
+    connection: sa.Connection, snapshot: sqlite3.Connection, owners: Iterable[ServiceEntry]
+) -> None:
+    """Create the tables of `owners` at a snapshot's revisions, or raise Refused for a newer one."""
     tables = table_names(snapshot)
-    for schema in (entry.load_schema() for entry in SCHEMA_OWNERS):
+    for schema in (entry.load_schema() for entry in owners):
         if schema.version_table not in tables:
             continue
         (revision,) = snapshot.execute(f"SELECT * FROM {schema.version_table}").fetchone()  # noqa: S608
