@@ -1,4 +1,4 @@
-"""Indirect probes, which ask every node whether it can reach a suspect node.
+"""Indirect probes, in which every node reports whether it can reach a suspect node.
 
 One node's failure to connect may be a fault of that node or of one link. Automatic evacuation
 therefore requires the reports of a majority.

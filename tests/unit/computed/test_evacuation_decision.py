@@ -35,7 +35,7 @@ def test_a_clean_shutdown_extends_the_threshold() -> None:
     ("down", "up", "is_allowed"),
     [(1, 1, True), (1, 2, True), (2, 1, False), (2, 2, False), (2, 3, True), (3, 3, False)],
 )
-def test_failure_of_half_of_the_hosts_stops_evacuation(
+def test_failure_of_half_the_hosts_stops_evacuation(
     down: int, up: int, is_allowed: bool
 ) -> None:
     others = [Host(f"down{number}", 20, is_down=True) for number in range(down - 1)]

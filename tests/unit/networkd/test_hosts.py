@@ -401,7 +401,7 @@ def test_port_naming_other_tenants_router_is_not_sent_to_its_host(
     assert [network.id for network in site.state("node1").networks] == [net["id"]]
 
 
-def test_moved_port_is_stale_until_its_former_host_reports_its_removal(
+def test_moved_port_is_stale_until_its_former_host_removes_it(
     site: NetworkHarness,
 ) -> None:
     for name in ("node1", "node2"):
