@@ -57,7 +57,8 @@ def _supervised_processes(installation: Installation, supervisor: str) -> list[d
         return rows
     for state in msgspec.json.decode(data, type=list[DaemonState]):
         row = msgspec.to_builtins(state)
-        rows.append({**row, "pss_bytes": pss_bytes(state.pid)})
+        pids = [state.pid, *_database_programs(installation, state)]
+        rows.append({**row, "pss_bytes": sum(map(pss_bytes, pids))})
     return rows + [
         {
             "name": name,
@@ -69,6 +70,15 @@ def _supervised_processes(installation: Installation, supervisor: str) -> list[d
         }
         for name, helper in helper_processes(installation)
     ]
+
+
+def _database_programs(installation: Installation, state: DaemonState) -> list[int]:
+    """Return the PIDs of the programs that a daemon of the managed database runs."""
+    if state.module != "noded.database_cluster.main":
+        return []
+    from noded.database_cluster.process import program_pids
+
+    return program_pids(installation, state)
 
 
 def helper_processes(installation: Installation) -> list[tuple[str, int]]:

@@ -132,7 +132,8 @@ def check_never_ran(installation: Installation) -> None:
             "Restoring",
             f"a restore into {installation.data} was interrupted: repeat the restore",
         )
-    if not installation.exists and (installation.known.exists() or installation.keys.exists()):
+    traces = (installation.known, installation.keys, installation.data / "ha" / "record.json")
+    if not installation.exists and any(path.exists() for path in traces):
         raise Conflict(
             "NoSettings",
             (

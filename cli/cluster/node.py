@@ -491,6 +491,9 @@ def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: boo
     membership = primary.membership_of(installation)
     if not membership.controllers:
         primary.require_primary(installation)
+        if is_managed(installation.config().database):
+            text = "`ringstack ha enable` has not finished: repeat it before removing a node"
+            raise Conflict("HaIncomplete", text)
     primary.check_removable(membership, name, lost=lost)
     was_lost = any(device.node == name for device in RingStore(installation.ring).draft().lost)
     server_notice = check_servers(installation, name, lost=lost or was_lost)

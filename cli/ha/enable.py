@@ -15,7 +15,7 @@ import click
 import msgspec
 
 from cli.ha import requirements
-from cli.ha.nodes import RESTART_S, Nodes, resumable, retry
+from cli.ha.nodes import INSPECTION_S, RESTART_S, Nodes, resumable, retry
 from cli.ha.sqlite_move import move_to_postgresql, retire_sqlite
 from core.backup_status import backup_directory
 from core.errors import Refused, Unavailable
@@ -42,6 +42,7 @@ class Enabling:
         self._installation = installation
         self._nodes = Nodes(installation)
         self._reports: dict[str, NodeReport] = {}
+        self._absent: set[str] = set()
         database = installation.config().database
         self._is_external = bool(database) and not is_managed(database)
         self._is_moved = is_managed(database)
@@ -73,7 +74,7 @@ class Enabling:
         click.echo(f"Checking all nodes; the controllers are {', '.join(self.controllers)}")
         await self._check(install=install)
         with resumable("enable"):
-            if not self._is_external and any(r.missing_packages for r in self._reports.values()):
+            if not self._is_external and self._lacks_packages():
                 await self._nodes.install(self._reports, self.controllers)
                 await self._check(install=False)
             if not (self._is_moved or self._nodes.trust.membership().controllers):
@@ -81,19 +82,31 @@ class Enabling:
             if not self._is_external:
                 await self._enable_managed_database()
             click.echo("Moving the cluster state into the database")
-            await retry(lambda: activate(self._installation, self.controllers), RESTART_S)
+            await retry(lambda: activate(self._installation, self.controllers), INSPECTION_S)
+            if self._absent:
+                names = ", ".join(sorted(self._absent))
+                raise Unavailable("Absent", f"these nodes did not respond: {names}")
+
+    def _node_names(self) -> set[str]:
+        return {member.name for member in self._nodes.trust.membership().members}
 
     async def _check(self, *, install: bool) -> None:
-        names = [member.name for member in self._nodes.trust.membership().members]
+        names = self._node_names()
         inspections, problems = await self._nodes.inspect_all(names, self.controllers)
         self._reports = {name: inspection.report for name, inspection in inspections.items()}
+        # After the move, a lost controller can be replaced only once the activation has begun.
+        if self._is_moved and not self._nodes.trust.membership().controllers:
+            self._absent, problems = names - inspections.keys(), []
         for name, inspection in inspections.items():
             problems += requirements.node_problems(name, inspection)
         if not self._is_external:
             problems += self._database_problems(install=install)
         requirements.refuse_if_any(problems, "enable high availability")
-        if not (self._is_external or any(r.missing_packages for r in self._reports.values())):
+        if not (self._is_moved or self._is_external or self._lacks_packages()):
             self._postgresql_version()
+
+    def _lacks_packages(self) -> bool:
+        return any(report.missing_packages for report in self._reports.values())
 
     def _database_problems(self, *, install: bool) -> list[str]:
         sqlite, record = self._installation.database_file, read_record(self._installation)
@@ -136,9 +149,7 @@ class Enabling:
         assert record is not None
         switched: set[str] = set()
         # A node that joins meanwhile can still receive the SQLite settings.
-        while (
-            names := {member.name for member in self._nodes.trust.membership().members} - switched
-        ):
+        while names := self._node_names() - switched - self._absent:
             for name in sorted(names):
                 await self._switch(name, record.cluster)
             switched |= names

@@ -101,7 +101,7 @@ class Nodes:
         """Issue a node's certificates, and give it the cluster's description and its seat."""
         kinds = messages.CreateKeys((CLIENT, MEMBER) if seat else (CLIENT,))
         public_keys = await self.perform(name, kinds)
-        issued = {
+        issued: dict[str, bytes] = {
             kind: certificates.issue(self.installation, kind, self.member(name), public_keys[kind])
             for kind in kinds.kinds
         }

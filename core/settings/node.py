@@ -139,7 +139,7 @@ class NodeSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         Meta(
             description="A PostgreSQL database, as `postgresql+asyncpg://USER:PASSWORD@HOST/NAME`. "
             "Empty means SQLite. The URL can change, but the choice between SQLite and PostgreSQL "
-            "is fixed at creation.",
+            "is fixed at creation, except for `ringstack ha enable`.",
             extra={"option": "--database", "kept": True, "secret": True},
         ),
     ] = ""

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from core.errors import RingstackError, describe
 from core.installation import Installation
+from core.observability.metrics import Metrics
 from core.runtime import daemon
 from noded.database_cluster import layout, programs
 from noded.database_cluster.process import Child
@@ -57,7 +58,8 @@ async def serve(data: Path, name: str) -> None:
     child = await start_when_possible(program, stop)
     if child is None:
         return
-    daemon.report_ready(program.ports())
+    # The node's metrics count a daemon without this port as down.
+    daemon.report_ready(program.ports() | {"metrics": await daemon.serve_metrics(Metrics())})
     try:
         while child.status is None and not stop.done():
             try:

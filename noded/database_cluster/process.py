@@ -12,8 +12,14 @@ import subprocess
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from core.errors import Corrupt
+from core.installation import Installation
 from core.runtime.command import PATH
-from noded.database_cluster.seat_files import Account
+from core.runtime.daemon_state import DaemonState
+from noded.database_cluster.configuration import POSTGRESQL_DATA
+from noded.database_cluster.layout import PATRONI
+from noded.database_cluster.record import read_record
+from noded.database_cluster.seat_files import Account, seat_directory
 
 log = logging.getLogger("ringstack.database_cluster")
 
@@ -130,6 +136,17 @@ async def stop_postgresql(data: Path) -> bool:
                 return True
             await asyncio.sleep(4 * POLL_S)
     return False
+
+
+def program_pids(installation: Installation, state: DaemonState) -> list[int]:
+    """Return the PIDs of a daemon's children. For Patroni, PostgreSQL's processes are included."""
+    pids: list[int] = []
+    with contextlib.suppress(OSError):
+        pids += map(int, Path(f"/proc/{state.pid}/task/{state.pid}/children").read_text().split())
+    with contextlib.suppress(OSError, Corrupt):
+        if state.name == PATRONI and (record := read_record(installation)) and record.directory:
+            pids += _server_processes(seat_directory(installation, record) / POSTGRESQL_DATA)
+    return pids
 
 
 def _server_processes(data: Path) -> dict[int, int]:

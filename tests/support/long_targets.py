@@ -172,6 +172,10 @@ TARGETS = {
         "High availability: the catalog, the virtual IP and floating IPs",
         "ha/test_clients.py ha/test_floating_ips.py",
     ),
+    "ha-database": Target(
+        "High availability: `ha enable` and `ha replace`, killed at each step",
+        "ha/test_database_cluster.py",
+    ),
     "backup": Target("Backup and restore of real clouds", "operations/test_backup.py"),
     "upgrade": Target("Upgrades and rollbacks of real clouds", "operations/test_upgrade.py"),
     "monitoring": Target(
