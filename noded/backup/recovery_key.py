@@ -20,6 +20,7 @@ from core.real import write_durably
 KEY_FILE = "recovery.key"
 SHOWN_FILE = "key-shown"  # Exists once the operator has seen the current key.
 KEY_PATTERN = re.compile(r"AGE-SECRET-KEY-1[0-9A-Z]{58}")
+GENERATION_PATTERN = re.compile(r"^# generation ([0-9]+)$", re.MULTILINE)
 
 
 def key_path(installation: Installation) -> Path:
@@ -70,13 +71,17 @@ def rotate_key(installation: Installation, now_us: int) -> Path:
     return retired_path
 
 
-def retired_keys(installation: Installation) -> set[str]:
-    """Return the recovery keys that this node has replaced."""
-    return {read_key(path) for path in backup_directory(installation).glob("retired-*.key")}
+def generation(installation: Installation) -> int:
+    """Return the key's position in the sequence that controllers share, or 0 for a local key."""
+    path = key_path(installation)
+    match = GENERATION_PATTERN.search(path.read_text(errors="replace")) if path.exists() else None
+    return int(match[1]) if match else 0
 
 
-def adopt_key(installation: Installation, key: str, *, replaces: str, is_shown: bool) -> None:
-    """Install the key that the controllers share, unless the node's key is no longer `replaces`.
+def adopt_key(
+    installation: Installation, key: str, number: int, *, replaces: str, is_shown: bool
+) -> None:
+    """Install the controllers' key of generation `number`, if the node's key is still `replaces`.
 
     The replaced key is retained, because the node's earlier archives need it.
     """
@@ -88,7 +93,7 @@ def adopt_key(installation: Installation, key: str, *, replaces: str, is_shown: 
             retired_path = directory / f"retired-{time.time_ns() // 1000}.key"
             write_durably(retired_path, f"{replaces}\n".encode())
             (directory / SHOWN_FILE).unlink(missing_ok=True)
-            write_durably(key_path(installation), f"{key}\n".encode())
+        _write_key(installation, key, number)
         if is_shown:
             mark_shown(installation)
 
@@ -103,7 +108,13 @@ def _write_new_key(installation: Installation) -> None:
     import pyrage
 
     (backup_directory(installation) / SHOWN_FILE).unlink(missing_ok=True)
-    write_durably(key_path(installation), f"{pyrage.x25519.Identity.generate()}\n".encode())
+    previous = generation(installation)
+    _write_key(installation, str(pyrage.x25519.Identity.generate()), previous and previous + 1)
+
+
+def _write_key(installation: Installation, key: str, number: int) -> None:
+    comment = f"# generation {number}\n" if number else ""  # age ignores comments.
+    write_durably(key_path(installation), f"{comment}{key}\n".encode())
 
 
 def was_shown(installation: Installation) -> bool:

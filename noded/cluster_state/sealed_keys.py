@@ -27,6 +27,7 @@ Rotation = Callable[[Secrets], Secrets]
 
 class _RecoveryKey(msgspec.Struct, frozen=True):
     key: str
+    generation: int
     was_shown: bool
 
 
@@ -72,14 +73,20 @@ def synchronize(
     shared_keys.adopt_newest(keyrings, prefer_remote=True)
     if recovery != local_recovery:
         recovery_key.adopt_key(
-            installation, recovery.key, replaces=local_recovery.key, is_shown=recovery.was_shown
+            installation,
+            recovery.key,
+            recovery.generation,
+            replaces=local_recovery.key,
+            is_shown=recovery.was_shown,
         )
     return keyrings
 
 
 def _read_recovery_key(installation: Installation) -> _RecoveryKey:
+    # Read the key last, so that a concurrent rotation cannot give an old key a new generation.
+    generation = recovery_key.generation(installation)
     key = recovery_key.ensure_key(installation)
-    return _RecoveryKey(key, recovery_key.was_shown(installation))
+    return _RecoveryKey(key, generation, recovery_key.was_shown(installation))
 
 
 async def _merge_recovery_key(
@@ -87,16 +94,16 @@ async def _merge_recovery_key(
 ) -> _RecoveryKey:
     """Return the stored key, unless this node has rotated it or shown it to the operator."""
     version, body = await _read(installation, db, RECOVERY)
+    generation = 1
     if body is not None:
         stored = msgspec.msgpack.decode(body, type=_RecoveryKey)
-        if stored.key == local.key:
-            is_local_newer = local.was_shown and not stored.was_shown
-        else:
-            is_local_newer = stored.key in recovery_key.retired_keys(installation)
-        if not is_local_newer:
+        is_newly_shown = local.key == stored.key and local.was_shown > stored.was_shown
+        if local.generation <= stored.generation and not is_newly_shown:
             return stored
-    await _write(installation, db, RECOVERY, local, version)
-    return local
+        generation = stored.generation
+    newest = msgspec.structs.replace(local, generation=max(local.generation, generation))
+    await _write(installation, db, RECOVERY, newest, version)
+    return newest
 
 
 async def _read(installation: Installation, db: Connection, name: str) -> documents.Document:
