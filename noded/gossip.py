@@ -110,7 +110,7 @@ class Gossip:
     def is_reachable(self, name: str) -> bool:
         """Return True for a member whose polls have not been failing for `DOWN_AFTER_S`."""
         now_s = asyncio.get_running_loop().time()
-        is_down = now_s - self._failing.get(name, now_s) >= DOWN_AFTER_S
+        is_down = name in self._failing and now_s - self._failing[name] >= DOWN_AFTER_S
         return self._trust.admits(name) and not is_down
 
     def _keep_links(self, names: Iterable[str]) -> None:

@@ -44,6 +44,7 @@ from store.repair.agent import Agent
 from store.sweep import agent as sweep
 
 NICE = 5  # Lower priority, so that client requests come first when CPUs are scarce.
+STOP_S = 1.0  # Time for cancelled tasks to close their database connections.
 
 
 async def serve(data: Path) -> None:
@@ -78,10 +79,8 @@ async def serve(data: Path) -> None:
     ports = {"metrics": await daemon.serve_metrics(metrics)}
 
     def is_sweeper() -> bool:
-        gossip = sources.gossip
-        return (
-            gossip is None or sweep.sweeping_node(cluster.epoch, gossip.is_reachable) == config.node
-        )
+        is_reachable = bool if sources.gossip is None else sources.gossip.is_reachable
+        return sweep.sweeping_node(cluster.epoch, is_reachable) == config.node
 
     tasks = [
         asyncio.create_task(agent.run()),
@@ -106,6 +105,7 @@ async def serve(data: Path) -> None:
     await daemon.wait_for_stop_or_failure(stop_signal, tasks)
     for task in tasks:
         task.cancel()
+    await asyncio.wait(tasks, timeout=STOP_S)
     cluster.close()
 
 

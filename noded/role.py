@@ -58,10 +58,10 @@ class Role:
                     await asyncio.sleep(POLL_S)
                 for task in tasks:
                     task.cancel()
-            if (new_fence := self.fence()) is None:
-                log.info("this node has stopped the duties of the primary node")
-            else:
-                log.info("this node is the primary node, in term %d", new_fence.term)
+            if (new_fence := self.fence()) is not None:
+                log.info("starting the duties of the primary node, in term %d", new_fence.term)
+            elif fence is not None:
+                log.info("stopped the duties of the primary node")
 
     async def follow_database(self, on_install: Callable[[], None]) -> None:
         """Wait until high availability is enabled, then follow the rows and join the election."""
@@ -69,18 +69,16 @@ class Role:
         assert trust is not None
         while not trust.membership().controllers:  # noqa: ASYNC110 - a file
             await asyncio.sleep(POLL_S)
-        key_updates = asyncio.create_task(update_authority_key_forever(env, installation, trust))
-        try:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(update_authority_key_forever(env, installation, trust))
             while not installation.config().database:  # noqa: ASYNC110 - a file
                 await asyncio.sleep(POLL_S)
             from noded.cluster_state.election import Election  # Imports the database library.
             from noded.cluster_state.follower import Follower
 
             self._election = Election(env, installation, trust)
-            follower = Follower(installation, trust, on_install)
-            await asyncio.gather(key_updates, self._election.run_forever(), follower.run_forever())
-        finally:
-            key_updates.cancel()
+            group.create_task(self._election.run_forever())
+            group.create_task(Follower(installation, trust, on_install).run_forever())
 
     def stage_returning_devices(self, nodes: set[str]) -> bool:
         """Put the devices of nodes that were declared lost, but are back, into the staged ring.

@@ -9,6 +9,7 @@ import asyncio
 import logging
 
 from core.env import Env
+from core.errors import Conflict
 from core.installation import Installation
 from core.rpc.mtls import Trust
 from core.sql.database import Connection
@@ -82,7 +83,11 @@ class Election:
         status = holder and await query_status(self._env, self._installation, holder, PROBE_S)
         if not self._watch.may_take_over(lease, now_s, holder_responds=status is not None):
             return True
-        await asyncio.to_thread(take_over, self._installation, lease)
+        try:
+            await asyncio.to_thread(take_over, self._installation, lease)
+        except Conflict as error:
+            log.info("did not take over from primary node %s: %s", lease.holder, error.message)
+            return False
         log.warning("took over from primary node %s, whose lease has expired", lease.holder)
         await self._renew()
         return False

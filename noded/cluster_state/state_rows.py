@@ -59,9 +59,9 @@ async def write_lease(db: Connection, lease: Lease) -> None:
 async def confirm(db: Connection) -> Lease:
     """Rewrite the lease unchanged, so that the commit confirms all rows that the caller reads.
 
-    A PostgreSQL server that is cut off shows a commit that it could not replicate, once the client
-    has timed out. A failover then discards that commit. A later write commits only after a standby
-    has all earlier ones.
+    A PostgreSQL server that is cut off can show a commit that it could not replicate, for example
+    after a restart. A failover then discards that commit. A later write is acknowledged only after
+    a standby has all earlier ones.
     """
     await write_lease(db, lease := await require_lease(db))
     return lease
