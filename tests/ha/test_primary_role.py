@@ -22,6 +22,7 @@ from noded.backup import recovery_key
 from noded.cluster_state.activation import activate, set_controllers
 from noded.controllers import has_authority_key
 from noded.shared_keys import SharedKeys
+from ring.history import file_name
 from ring.store import RingStore
 from tests.support import load_clock
 from tests.support.postgres import PostgresServer
@@ -176,14 +177,18 @@ def test_role_outlasts_a_database_outage_and_leaves_a_frozen_node(
         os.kill(pid, signal.SIGSTOP)
         try:
             primary = cloud.wait_for_takeover("alpha")
-            rotate_keys(gamma)
-            delta.command("ring", "follow")
+            gamma.command("token-key", "rotate")
         finally:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGCONT)
+        delta.command("ring", "follow")
+        assert cloud.nodes["alpha"].pid("noded") == pid
         assert max(cloud.wait_for_equal_keys()["token"]) == 2
         wait_until(lambda: rings.goal() is None and cloud.membership("alpha").keeper == primary)
-        assert {row["ring"] for row in nodes(beta).values()} == {max(rings.numbers())}
+        newest = rings.directory / file_name(max(rings.numbers()))
+        for name in cloud.nodes:
+            wait_until((cloud.files(name).ring / newest.name).exists)
+            assert (cloud.files(name).ring / newest.name).read_bytes() == newest.read_bytes()
 
         # Replacing the primary node moves the role at once.
         remaining = sorted(cloud.nodes.keys() - {primary})

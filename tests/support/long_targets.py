@@ -162,7 +162,7 @@ TARGETS = {
     ),
     "ha-roles": Target(
         "The lease of the primary node, and cluster commands on every node",
-        "ha/test_primary_role.py",
+        "ha/test_primary_role.py model/test_cluster_state.py unit/noded/test_cluster_state.py",
     ),
     "ha-settings": Target(
         "Policies, shared settings, activity and login links across nodes",

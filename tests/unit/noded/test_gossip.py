@@ -14,6 +14,9 @@ from core.rpc.mtls import Trust
 from noded import gossip, wire
 from noded.gossip import Gossip
 from noded.peer_rotation import FANOUT, PRIMARY_CYCLE_ROUNDS, PeerRotation, peers_per_round
+from ring.build import build_all
+from ring.store import RingStore
+from store.sweep.agent import sweeping_node
 from tests.unit.noded.cluster import add_node, create_primary
 
 
@@ -66,5 +69,25 @@ def test_round_polls_a_few_peers_and_the_primary_node_if_keys_differ(
             calls.clear()
             await poller.poll_once()
             assert [name for name, operation in calls if operation == wire.KEYS] == ["alpha"]
+
+    asyncio.run(scenario())
+
+
+def test_sweeps_move_to_the_next_node_once_a_node_stays_unreachable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    alpha = create_primary(tmp_path / "alpha")
+    beta = add_node(alpha, tmp_path / "beta", "beta")
+    rings = RingStore(alpha.ring)
+    epoch = build_all(rings.draft(), rings.current())[-1].epoch
+    monkeypatch.setattr(Link, "start", lambda _: None)
+
+    async def scenario() -> None:
+        poller = Gossip(RealEnv(), beta, Trust(beta.identity), lambda _: None)
+        await poller.poll_once()
+        assert sweeping_node(epoch, poller.is_reachable) == "alpha"
+        monkeypatch.setattr(gossip, "DOWN_AFTER_S", 0.0)
+        assert sweeping_node(epoch, poller.is_reachable) == "beta"
+        poller.close()
 
     asyncio.run(scenario())

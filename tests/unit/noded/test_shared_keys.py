@@ -13,7 +13,7 @@ from core.auth import keyring
 from core.errors import Corrupt
 from core.installation import Installation
 from core.real import RealEnv
-from noded.shared_keys import Secrets, SharedKeys, keyring_after_exchange
+from noded.shared_keys import Secrets, SharedKeys, keyring_after_exchange, newest_keyring
 
 ENV = RealEnv()
 NODES = 3  # Node 0 is the primary node.
@@ -133,3 +133,36 @@ def test_unreadable_keys_do_not_block_other_key_types(tmp_path: Path) -> None:
     (other.keys / "1").chmod(0o600)
     assert other_keys.merge(primary_keys.read(), is_primary=False) == ["token"]
     assert primary_keys.digest() == other_keys.digest()
+
+
+@given(STEPS)
+def test_controllers_converge_without_losing_a_key(steps: list[tuple[str, int, int]]) -> None:
+    """Node 0 is the database, which wins a tie. Restores can fork the sequence of rotations."""
+    names = (b"%d" % number for number in itertools.count())
+    nodes: list[Secrets] = [{1: b"a%d" % node, 0: b"s%d" % node} for node in range(NODES)]
+    copy = list(nodes)
+
+    def synchronize(node: int) -> None:
+        nodes[0] = newest_keyring(nodes[0], nodes[node], expiring=False)
+        nodes[node] = newest_keyring(nodes[0], nodes[node], expiring=False)
+
+    for action, node, other in steps:
+        if action == "rotate":
+            synchronize(node)
+            nodes[0] = rotated(nodes[0], next(names))
+        elif action == "ask":
+            nodes[node] = newest_keyring(nodes[node], nodes[other], expiring=False)
+        elif action == "copy":
+            copy = list(nodes)
+        else:
+            nodes[node] = copy[node]
+    all_keys = {secret for secrets in nodes for secret in secrets.values()}
+    for node in (*range(NODES), *range(NODES)):
+        synchronize(node)
+    assert nodes == [nodes[0]] * NODES
+    assert set(nodes[0].values()) == all_keys
+
+
+def test_highest_number_decides_between_expiring_keyrings() -> None:
+    old, new = {1: b"a", 0: b"b"}, {2: b"b", 0: b"c"}
+    assert newest_keyring(old, new, expiring=True) == newest_keyring(new, old, expiring=True) == new
