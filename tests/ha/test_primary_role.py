@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from cli.api_client import OpenStack
 from core.installation import Installation
 from core.rpc.membership import Membership
 from core.rpc.mtls import Trust
@@ -35,6 +36,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 SERVICES = ("image", "block-storage", "network", "compute-api", "orchestration", "telemetry")
 OUTAGE_S = 30.0
 TAKEOVER_S = 35.0
+RATE = 1 << 30
 BODIES = {f"c/{number}": bytes([number]) * 50_000 for number in range(20)}
 
 
@@ -110,6 +112,12 @@ def check_objects(swift: Swift) -> None:
     assert {name: swift.get(name) for name in BODIES} == BODIES
 
 
+async def limit_rate_through_api(installation: Installation) -> None:
+    api = OpenStack(installation)
+    await api.log_in()
+    await api.call("PUT", "/operate/v1/ring/throttle", {"throttle": {"rate_bytes_s": RATE}})
+
+
 def rotate_keys(node: RunningCloud) -> None:
     for command in ("token-key", "encryption-key", "metrics"):
         node.command(command, "rotate")
@@ -166,6 +174,9 @@ def test_role_outlasts_a_database_outage_and_leaves_a_frozen_node(
         delta = cloud.join("delta", through="beta")
         assert cloud.membership("delta").keeper == "alpha"
         assert cloud.membership("delta").version == before.version + 1
+
+        asyncio.run(limit_rate_through_api(cloud.files("delta")))
+        wait_until(lambda: RingStore(cloud.files("alpha").ring).throttle().rate_bytes_s == RATE)
 
         # Freeze the conductor in the middle of a ring change.
         rings, pid = RingStore(cloud.files("alpha").ring), cloud.nodes["alpha"].pid("noded")

@@ -37,7 +37,7 @@ class Node(NamedTuple):
 
 
 class World(NamedTuple):
-    """`standby` has the replicated rows. `published` has every epoch that reached a node's files."""
+    """`standby` has the replicated rows. `published` has every epoch in a node's files."""
 
     nodes: tuple[Node, ...] = (Node(term=1), Node())
     rows: Rows = Rows()
