@@ -33,6 +33,7 @@ from core.sql.sqlite import Connect, SqliteBackend, SqliteConnection
 log = logging.getLogger("ringstack.database")
 
 CLOSE_S = 5.0
+WRITE_QUEUE_S = 30.0
 AFTER = "ringstack_after"
 CHANGED = "ringstack_changed"
 EVENTS = "ringstack_happened"
@@ -244,7 +245,7 @@ class Database:
         await self._backend.wait_for_recovery()
         async with (
             Span("write", "database"),
-            self._writing,
+            self._writing if self.sqlite else self._turn_to_write(),
             self._connected(self._backend.write()) as connection,
         ):
             connection.info[AFTER] = after = dict[str, Callable[[], None]]()
@@ -263,6 +264,21 @@ class Database:
             wake()
         for commit_hook in self.commit_hooks:
             await commit_hook()
+
+    @contextlib.asynccontextmanager
+    async def _turn_to_write(self) -> AsyncIterator[None]:
+        """Hold this process's write lock, or raise Unavailable after `WRITE_QUEUE_S` seconds.
+
+        A slow server trips no other limit, and the queue would grow long after its clients left.
+        """
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                async with asyncio.timeout(WRITE_QUEUE_S):
+                    await stack.enter_async_context(self._writing)
+            except TimeoutError:
+                log.warning("the database is overloaded: a write waited %.0f s", WRITE_QUEUE_S)
+                raise database_unavailable() from None
+            yield
 
     async def _run_accounting_hook(
         self, account_hook: AccountingHook, connection: Connection, changes: Changes
