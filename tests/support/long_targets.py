@@ -155,7 +155,19 @@ TARGETS = {
     ),
     "ha-checks": Target(
         "High availability: a lost primary node, a cold start, shared policies",
-        "ha/test_lab.py",
+        "ha/test_checks.py ha/test_lab.py",
+    ),
+    "ha-faults-nodes": Target(
+        "High availability: each node is killed, frozen and cut off under load",
+        "ha/test_faults.py::*[nodes]",
+    ),
+    "ha-faults-roles": Target(
+        "The same faults on the PostgreSQL primary and the primary node",
+        "ha/test_faults.py::*[roles]",
+    ),
+    "ha-guests": Target(
+        "High availability: faults with a real guest and a rebalance, and the guide",
+        "ha/test_guest.py",
     ),
     "ha-restore": Target(
         "Restore of a highly available cloud, and its health checks", "ha/test_restore.py"
