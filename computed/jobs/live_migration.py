@@ -11,12 +11,11 @@ import logging
 from computed import migration_protocol as protocol
 from computed.db import live_migrations, migration_records, servers
 from computed.db.live_migrations import hosts_of, state_of
-from computed.hostsync import sent_state
 from computed.jobs import live_migration_steps as steps
 from computed.jobs.server_job import Finish, JobHandler, ServerJob
 from computed.migration_protocol import Decision, Facts
 from computed.service import Service
-from computed.tables.host import MigrationRow
+from computed.tables.host import MigrationRow, sent_state
 from computed.tables.job import JobRow
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from core.sql import rows
@@ -210,7 +209,7 @@ class LiveMigrationJob(ServerJob):
         """Wait until the target has removed the guest, because a relay in use stays open."""
         for _ in range(int(REMOVAL_TIMEOUT_S / PORT_POLL_S)):
             async with self.service.database.read() as db:
-                if self.server_id not in await sent_state.load_for_host(db, target):
+                if not await rows.first_by(db, sent_state, host=target, server_id=self.server_id):
                     return
             await asyncio.sleep(PORT_POLL_S)
 
