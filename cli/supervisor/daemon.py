@@ -60,7 +60,7 @@ class DaemonSpec(NamedTuple):
         stop_order: Among daemons of the same `order`, those with a lower value stop first.
         replays_log: If True, log recovery may take any time and does not block startup.
         is_optional: If True, the node starts even if this daemon fails to start.
-        stop_timeout_s: The time between SIGTERM and SIGKILL.
+        stop_timeout_s: The time between SIGTERM and SIGKILL, if it exceeds `STOP_TIMEOUT_S`.
         database: The database URL, if the daemon must restart when the URL changes.
     """
 
@@ -77,7 +77,7 @@ class DaemonSpec(NamedTuple):
     )
     replays_log: bool = False
     is_optional: bool = False
-    stop_timeout_s: float = STOP_TIMEOUT_S
+    stop_timeout_s: float = 0.0
     database: str = ""
 
 
@@ -274,7 +274,7 @@ class Daemon:
         self._process.send_signal(signal.SIGCONT)
         self._process.terminate()
         try:
-            async with asyncio.timeout(self.spec.stop_timeout_s):
+            async with asyncio.timeout(max(STOP_TIMEOUT_S, self.spec.stop_timeout_s)):
                 await self._process.wait()
         except TimeoutError:
             log.error("%s did not stop and was killed", self.spec.name)
