@@ -115,5 +115,5 @@ def primary_identity_url(
         return identity_url(archived)
     if config.public_url:
         return identity_url(config)
-    own = urlsplit(identity_url(config))
-    return own._replace(netloc=f"{host_of(member.address)}:{config.api_port}").geturl()
+    local_url = urlsplit(identity_url(config))
+    return local_url._replace(netloc=f"{host_of(member.address)}:{config.api_port}").geturl()
