@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from pathlib import Path
 
 import botocore.exceptions
 import pytest
@@ -19,10 +18,11 @@ STATUS_ONLY = ("--no-network", "--wait", "-f", "value", "-c", "status")
 TIMEOUT_S = 120.0
 
 
-@pytest.fixture
-def lab(tmp_path: Path) -> Iterator[HaLab]:
+@pytest.fixture(scope="module")
+def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HaLab]:
+    """One cloud for all tests. Only the last test leaves it damaged."""
     roles.install_packages()
-    with HaLab(tmp_path, hosts="fake") as lab:
+    with HaLab(tmp_path_factory.mktemp("logs"), hosts="fake") as lab:
         create_load_resources(lab)
         s3_client(lab, lab.nodes[0]).put_object(Bucket=BUCKET, Key="kept", Body=b"data")
         lab.nodes[0].command("ha", "enable")
@@ -44,25 +44,6 @@ def read_object(lab: HaLab, machine: Machine) -> bytes:
         status = error.response["ResponseMetadata"]["HTTPStatusCode"]
     assert status == 503
     return b""
-
-
-def test_survivors_do_the_work_of_a_lost_first_node(lab: HaLab) -> None:
-    first, second, third = lab.nodes
-    api = first.api().at(second)
-    first.delete_disks()
-    until(lambda: create_network(api, "after"), "the database failover", TIMEOUT_S)
-    assert second.client(*CREATE_SERVER, *STATUS_ONLY, "web").stdout.strip() == "ACTIVE"
-
-    fourth = lab.add_node(via=third)
-    third.command("node", "remove", first.name, "--lost")
-    second.command("ring", "apply")
-    assert len(fourth.devices()) == 1
-    assert until(lambda: read_object(lab, fourth), "S3 on the new node") == b"data"
-
-    old_keys = keyring.read(third.installation.keys)
-    fourth.command("token-key", "rotate")
-    until(lambda: keyring.read(third.installation.keys) != old_keys, "the rotated keys")
-    assert third.api().at(fourth).id_of(NETWORKS, "after") == api.id_of(NETWORKS, "after")
 
 
 def test_two_machines_start_after_a_power_cut(lab: HaLab) -> None:
@@ -110,3 +91,23 @@ def test_policy_change_on_one_node_applies_on_all_nodes(lab: HaLab) -> None:
     until(lambda: statuses(*survivors) == {201}, "the default policy", TIMEOUT_S)
     author.power_on()
     until(lambda: statuses(author) == {201}, "the default policy on the returned node", TIMEOUT_S)
+    roles.wait_until_healthy(author)
+
+
+def test_survivors_do_the_work_of_a_lost_first_node(lab: HaLab) -> None:
+    first, second, third = lab.nodes
+    api = first.api().at(second)
+    first.delete_disks()
+    until(lambda: create_network(api, "after"), "the database failover", TIMEOUT_S)
+    assert second.client(*CREATE_SERVER, *STATUS_ONLY, "web").stdout.strip() == "ACTIVE"
+
+    fourth = lab.add_node(via=third)
+    third.command("node", "remove", first.name, "--lost")
+    second.command("ring", "apply")
+    assert len(fourth.devices()) == 1
+    assert until(lambda: read_object(lab, fourth), "S3 on the new node") == b"data"
+
+    old_keys = keyring.read(third.installation.keys)
+    fourth.command("token-key", "rotate")
+    until(lambda: keyring.read(third.installation.keys) != old_keys, "the rotated keys")
+    assert third.api().at(fourth).id_of(NETWORKS, "after") == api.id_of(NETWORKS, "after")

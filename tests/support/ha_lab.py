@@ -296,7 +296,7 @@ class HaLab(LiveCluster):
 
     def _create_cloud(self) -> None:
         first = self.add_machine()
-        if self.hosts == "real":  # The first start must store the guest image by itself.
+        if self.hosts == "real":  # The first start stores the guest image, with no other node.
             self.configure(first)
             database = ("--database", self.database) if self.database else ()
             first.command("up", "--detach", *self.node_options(first, devices=3), *database)

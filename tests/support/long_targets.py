@@ -167,7 +167,7 @@ TARGETS = {
     ),
     "ha-guests": Target(
         "High availability: faults with a real guest and a rebalance, and the guide",
-        "ha/test_guest.py",
+        "ha/test_guest.py ha/test_guide.py",
     ),
     "ha-restore": Target(
         "Restore of a highly available cloud, and its health checks", "ha/test_restore.py"
