@@ -95,6 +95,7 @@ class RevocationList:
     def __init__(self) -> None:
         self._until: dict[tuple[str, str], int] = {}
         self._numbers: dict[tuple[str, str], int] = {}  # Newest event of each mark.
+        self._last_purged = 0  # Number of the newest dropped event.
         self.last = 0  # Number of the newest applied event.
         self.applied_count = 0
 
@@ -118,10 +119,17 @@ class RevocationList:
         return any(until.get(mark, -1) >= issued_us for mark in marks_of(identity))
 
     def has_event_after(self, number: int, marks: Iterable[tuple[str, str]]) -> bool:
-        """Return True if any of the marks has an event that is newer than event `number`."""
+        """Return True if any of the marks may have an event that is newer than event `number`.
+
+        The marks of dropped events are unknown, so such an event counts for all marks.
+        """
+        if number < self._last_purged:
+            return True
         return number < self.last and any(self._numbers.get(mark, 0) > number for mark in marks)
 
     def purge_before(self, us: int) -> None:
         """Drop events older than `us`, which affect only expired tokens."""
         self._until = {mark: until for mark, until in self._until.items() if until >= us}
+        dropped = (number for mark, number in self._numbers.items() if mark not in self._until)
+        self._last_purged = max(self._last_purged, max(dropped, default=0))
         self._numbers = {mark: self._numbers[mark] for mark in self._until}

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -13,6 +15,7 @@ from core.auth.identity import Identity
 from core.auth.identity_wire import KeyReply
 from core.auth.key_cache import KeyCache
 from core.auth.revocation import USER, Revocation, RevocationList
+from core.errors import Unavailable
 from tests.support.databases import ALL, open_database, recorded_statements
 from tests.support.iam_harness import IamHarness, Key, document_of
 from tests.support.identity_harness import open_service
@@ -198,3 +201,17 @@ def test_role_from_a_domain_is_lost_at_once(pair: TwoProcesses, removed: str) ->
     paths = {"role": "/v3/roles/{first}", "inference": by_role[0], "group": "/v3/domains/{domain}"}
     assert site.admin("DELETE", paths[removed].format(**ids)).status == 204
     assert pair.lookup(key) is None
+
+
+def test_revoked_key_stays_unusable_in_an_outage_after_its_event_is_purged() -> None:
+    identity = Identity(user_id="u", user_name="u", user_domain_id="d", expires_us=10)
+    revoked = RevocationList()
+    lookup = mock.AsyncMock(side_effect=[KeyReply("secret", identity), Unavailable("Down", "down")])
+    clock = mock.Mock(return_value=0)
+    cache = KeyCache(clock, revoked, lookup)
+    assert asyncio.run(cache.get("key", "", allow_stale=True)) is not None
+    revoked.add(Revocation(1, USER, "u", 5))
+    clock.return_value = 100
+    revoked.purge_before(50)
+    with pytest.raises(Unavailable):
+        asyncio.run(cache.get("key", "", allow_stale=True))
