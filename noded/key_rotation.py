@@ -10,6 +10,7 @@ import asyncio
 from pathlib import Path
 
 from core.auth import keyring, metrics_token
+from core.errors import Unavailable
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.mtls import Trust
@@ -61,7 +62,14 @@ def rotate_recovery_key(installation: Installation, *, is_shared: bool) -> Path:
 
     sealed_keys.synchronize(installation)
     retired_path = recovery_key.rotate_key(installation, RealEnv().wall_us())
-    sealed_keys.synchronize(installation)
+    try:
+        sealed_keys.synchronize(installation)
+    except Unavailable as error:
+        raise Unavailable(
+            error.code,
+            "the recovery key was replaced on this node, and reaches the other controllers when "
+            "the database is available: run `ringstack backup key` then, and save the new key",
+        ) from error
     return retired_path
 
 

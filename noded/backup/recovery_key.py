@@ -78,6 +78,13 @@ def generation(installation: Installation) -> int:
     return int(match[1]) if match else 0
 
 
+def ensure_key_with_generation(installation: Installation) -> tuple[str, int]:
+    """Return the results of `ensure_key` and `generation`, which no rotation separates."""
+    ensure_key(installation)
+    with locked(backup_directory(installation)):
+        return read_key(key_path(installation)), generation(installation)
+
+
 def adopt_key(
     installation: Installation, key: str, number: int, *, replaces: str, is_shown: bool
 ) -> None:

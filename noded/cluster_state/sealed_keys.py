@@ -83,9 +83,7 @@ def synchronize(
 
 
 def _read_recovery_key(installation: Installation) -> _RecoveryKey:
-    # Read the key last, so that a concurrent rotation cannot give an old key a new generation.
-    generation = recovery_key.generation(installation)
-    key = recovery_key.ensure_key(installation)
+    key, generation = recovery_key.ensure_key_with_generation(installation)
     return _RecoveryKey(key, generation, recovery_key.was_shown(installation))
 
 
