@@ -12,17 +12,21 @@ import logging
 import shutil
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
+
+import msgspec
 
 from core.errors import Conflict
 from core.installation import Installation
 from core.real import make_directory
+from core.rpc.membership import decode_signed
 from noded.cluster_state import cache, state_rows
 from noded.cluster_state.cache import Cache, State
 from noded.cluster_state.lease import Fence
 from noded.cluster_state.transactions import open_session
 from ring.history import file_name
+from ring.local import devices_of
 from ring.store import RingStore
 
 log = logging.getLogger("ringstack.noded")
@@ -84,6 +88,8 @@ def _adopt_newer(installation: Installation, directory: Path, local: Cache, stat
     """Stage the files that are newer than the rows, because the database was restored."""
     for name, body in cache.newer_documents(local.documents, state.documents).items():
         (directory / name).write_bytes(body)
+        if name == cache.MEMBERSHIP:
+            _unstage_nodes(RingStore(directory / "ring"), decode_signed(body).roster.removed)
     if local.epoch_number <= max(state.epochs):
         return
     epoch, rings = RingStore(installation.ring).current(), RingStore(directory / "ring")
@@ -92,6 +98,16 @@ def _adopt_newer(installation: Installation, directory: Path, local: Cache, stat
         rings.track_built_epochs()
         rings.store(epoch)
         rings.draft()  # Resets the draft and the goal to the epoch.
+
+
+def _unstage_nodes(rings: RingStore, removed: Sequence[str]) -> None:
+    """Delete the devices of removed nodes from the draft and the goal, as the removal did."""
+    for name in removed:
+        if devices_of((draft := rings.draft()).devices, name):
+            rings.write_draft(draft.without_node(name, lost=False))
+        if (goal := rings.goal()) is not None and devices_of(goal.draft.devices, name):
+            target = goal.draft.without_node(name, lost=False)
+            rings.write_goal(msgspec.structs.replace(goal, draft=target))
 
 
 def refresh(installation: Installation) -> Cache | None:
