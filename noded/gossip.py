@@ -49,6 +49,9 @@ class Gossip:
 
     `on_return` is called in a thread with the names of nodes that have become reachable again. The
     call is repeated until it returns True.
+
+    `load_committed_keys` is called in a thread on a controller. It installs the keyrings from the
+    database, and returns False if it cannot.
     """
 
     def __init__(
@@ -58,10 +61,12 @@ class Gossip:
         trust: Trust,
         on_epoch: Callable[[Epoch], object],
         on_return: Callable[[set[str]], bool] = bool,
+        load_committed_keys: Callable[[], bool] = bool,
     ) -> None:
         self._env = env
         self._on_epoch = on_epoch
         self._on_return = on_return
+        self._load_committed_keys = load_committed_keys
         self._responding: set[str] = set()  # Nodes that responded to their latest poll.
         # Nodes whose latest poll failed, with the loop time of the first failure.
         self._failing: dict[str, float] = {}
@@ -199,6 +204,15 @@ class Gossip:
             return
         keys = wire.decode(await call_node(link, wire.KEYS), dict[str, dict[int, bytes]])
         is_source = self._node in {membership.keeper, *membership.controllers}
+        # `merge` gives the local active key the highest number. On a controller that has missed
+        # rotations, that would make a retired key active again on every node.
+        if (
+            self._node in membership.controllers
+            and name not in membership.controllers
+            and self._keys.lacks_any(keys)
+            and not await asyncio.to_thread(self._load_committed_keys)
+        ):
+            return
 
         def merge() -> list[str]:
             if name in membership.controllers:

@@ -134,7 +134,14 @@ async def join_cluster(env: Env, sources: NodeMetrics, trust: Trust, role: Role)
     installation, cluster = sources.installation, sources.cluster
     server = NodeServer(env, installation, trust, sources.agent.request_pass)
     await server.listen()
-    sources.gossip = Gossip(env, installation, trust, cluster.install, role.stage_returning_devices)
+    sources.gossip = Gossip(
+        env,
+        installation,
+        trust,
+        cluster.install,
+        role.stage_returning_devices,
+        role.load_committed_keys,
+    )
     sources.database = DatabaseMetrics(env, installation, trust)
 
     def install_newest_ring() -> None:

@@ -80,6 +80,18 @@ class Role:
             group.create_task(self._election.run_forever())
             group.create_task(Follower(installation, trust, on_install).run_forever())
 
+    def load_committed_keys(self) -> bool:
+        """Install a controller's keyrings from the database, or return False. The call blocks."""
+        if not self._installation.config().database:
+            return False
+        from noded.cluster_state import sealed_keys  # Imports the database library.
+
+        try:
+            sealed_keys.synchronize(self._installation)
+        except (RingstackError, OSError):  # The follower reports the same error.
+            return False
+        return True
+
     def stage_returning_devices(self, nodes: set[str]) -> bool:
         """Put the devices of nodes that were declared lost, but are back, into the staged ring.
 

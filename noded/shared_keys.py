@@ -71,6 +71,15 @@ class SharedKeys:
             self._stamps = stamps
         return self._digest
 
+    def lacks_any(self, remote: Mapping[str, Secrets]) -> bool:
+        """Return True if another node has a key for stored data that this node lacks."""
+        local = self.read()
+        return any(
+            set(remote.get(kind, {}).values()) - set(local.get(kind, {}).values())
+            for kind in KINDS
+            if kind not in EXPIRING
+        )
+
     def merge(self, remote: Mapping[str, Secrets], *, is_primary: bool) -> list[str]:
         """Merge another node's keys and return the kinds that changed.
 
