@@ -191,8 +191,9 @@ class Policy:
 
 def is_valid_check(check: str | list[Any]) -> bool:
     """Return True if oslo.policy can parse a rule. It replaces any invalid part with `!`."""
+    rules: dict[str, Any] = {"rule": check}
     try:
-        parsed = oslo.Rules.from_dict({"rule": check})["rule"]
+        parsed = oslo.Rules.from_dict(rules)["rule"]
     except (AttributeError, TypeError, ValueError):
         return False
     return isinstance(parsed, checks.BaseCheck) and str(parsed).count("!") <= str(check).count("!")
