@@ -71,8 +71,12 @@ def controllers_of(cluster: Cluster, membership: Membership) -> tuple[str, ...]:
 
 
 def common_name(kind: str, node: str) -> str:
-    """Return the name in a node's `MEMBER` or `CLIENT` certificate, of at most 64 characters."""
-    return f"{kind}-{node[:32]}-{hashlib.sha256(node.encode()).hexdigest()[:24]}"
+    """Return the name in a node's `MEMBER` or `CLIENT` certificate, of at most 59 characters.
+
+    `pg_stat_ssl` truncates `/CN=NAME` to 63 characters, and a session whose name is not recognized
+    there is ended as that of a removed node.
+    """
+    return f"{kind}-{node[:27]}-{hashlib.sha256(node.encode()).hexdigest()[:24]}"
 
 
 def host_of(address: str) -> str:

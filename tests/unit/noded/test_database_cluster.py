@@ -90,7 +90,7 @@ def test_only_an_unestablished_founder_may_create_a_database() -> None:
 def test_certificate_names_fit_and_differ() -> None:
     names = {common_name(kind, "n" * 63 + last) for kind in (MEMBER, CLIENT) for last in "ab"}
     assert len(names) == 4
-    assert max(map(len, names)) <= 64
+    assert max(len(f"/CN={name}") for name in names) <= 63  # The limit of `pg_stat_ssl`.
 
 
 @pytest.fixture
