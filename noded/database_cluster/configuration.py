@@ -35,6 +35,7 @@ POSTGRESQL_DATA = f"{STATE}/postgresql"
 
 LEADER_TTL_S = 20  # The minimum that Patroni 4 accepts.
 CONNECTIONS_MAX = 500  # An idle node uses about five.
+RETAINED_WAL = "1GB"  # A standby that misses more than this must be copied again.
 
 
 class Site(NamedTuple):
@@ -195,7 +196,11 @@ def patroni_settings(
 
 
 def _bootstrap_settings() -> dict[str, Any]:
-    parameters = {"max_connections": CONNECTIONS_MAX, "max_slot_wal_keep_size": "1GB"}
+    parameters = {
+        "max_connections": CONNECTIONS_MAX,
+        "max_slot_wal_keep_size": RETAINED_WAL,
+        "wal_keep_size": RETAINED_WAL,  # Patroni drops an absent member's slot after 30 minutes.
+    }
     return {
         "initdb": [{"encoding": "UTF8"}, {"locale": "C"}, "data-checksums"],
         "dcs": {

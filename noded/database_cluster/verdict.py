@@ -125,7 +125,10 @@ def _problems_of(
         problems.append(f"PostgreSQL on node {name} is not ready ({report.state})")
     elif primary is not None and report is not primary:
         if name not in synchronous_standbys(primary):
-            problems.append(f"PostgreSQL on node {name} is not a synchronous standby")
+            problems.append(
+                f"PostgreSQL on node {name} is not a synchronous standby (if that persists, run "
+                f"`ringstack ha replace {name} {name}` on another controller)"
+            )
         elif lag_bytes > LAG_BYTES_MAX:
             problems.append(f"PostgreSQL on node {name} is {lag_bytes >> 20} MiB behind")
     return problems

@@ -63,6 +63,7 @@ def test_verdict_for_every_set_of_failed_controllers(count: int) -> None:
     [
         ({"wal_bytes": 1 << 30}, "1024 MiB behind"),
         ({"standbys": {"b": "quorum", "c": "async"}}, "c is not a synchronous standby"),
+        ({"standbys": {"b": "quorum"}}, "ha replace c c"),
         ({"etcd_members": ("a", "b")}, "the members of etcd are a, b, not a, b, c"),
         ({"has_etcd_quorum": False}, "etcd on node a"),
     ],
@@ -85,6 +86,13 @@ def test_only_an_unestablished_founder_may_create_a_database() -> None:
         arguments = configuration.etcd_arguments(site, MEMBERS)
         assert ("--initial-cluster-state=new" in arguments) == is_founder
         assert "--listen-client-urls=https://127.0.0.1:7221" in arguments
+
+
+def test_wal_for_an_absent_standby_does_not_depend_on_its_slot() -> None:
+    site = configuration.Site(MEMBERS[0], "10.0.0.1", "/d", SEAT)
+    shared = configuration.patroni_settings(site, "/bin", [])["bootstrap"]["dcs"]
+    parameters = shared["postgresql"]["parameters"]
+    assert parameters["wal_keep_size"] == parameters["max_slot_wal_keep_size"]
 
 
 def test_certificate_names_fit_and_differ() -> None:
