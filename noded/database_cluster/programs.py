@@ -11,6 +11,7 @@ import shutil
 import signal
 import socket
 from abc import ABC, abstractmethod
+from collections.abc import Iterable
 from pathlib import Path
 
 from core import node_ports
@@ -45,6 +46,17 @@ DISCONNECT_DELAYS_S = (3.0, 7.0, 30.0)
 DISCONNECT = """
     SELECT pg_terminate_backend(pid) FROM pg_stat_ssl
     WHERE client_dn NOT IN (SELECT '/CN=' || sys_name FROM pg_ident_file_mappings)"""
+
+
+async def unresolved_hosts(hosts: Iterable[str]) -> frozenset[str]:
+    """Return the hosts that currently have no IP address, for example because DNS is down."""
+    unresolved = set()
+    for host in hosts:
+        try:
+            await asyncio.to_thread(socket.getaddrinfo, host.strip("[]"), 0)
+        except (OSError, UnicodeError):
+            unresolved.add(host)
+    return frozenset(unresolved)
 
 
 class Program(ABC):
@@ -89,12 +101,14 @@ class HaProxy(Program):
     """The proxy through which a node reaches the PostgreSQL primary."""
 
     _inputs: object = None
+    _unresolved: frozenset[str] = frozenset()  # HAProxy resolves host names only at its start.
 
     async def start(self) -> Child:
         self.require_packages(is_controller=False)
         record = read_record(self.installation) or await self._enroll()
         controllers = controller_members(record, self.trust.membership())
         self._inputs = record.cluster, controllers
+        self._unresolved = await unresolved_hosts(host_of(each.address) for each in controllers)
         # Anonymous files need no directory that the unprivileged user can enter.
         descriptors = authority, settings = os.memfd_create("ca"), os.memfd_create("settings")
         try:
@@ -136,13 +150,13 @@ class HaProxy(Program):
 
     async def follow_changes(self, child: Child) -> Child:
         record, membership = read_record(self.installation), self.trust.membership()
-        if record is None or self._inputs == (
-            record.cluster,
-            controller_members(record, membership),
+        if record is None or (
+            self._inputs == (record.cluster, controller_members(record, membership))
+            and self._unresolved == await unresolved_hosts(self._unresolved)
         ):
             return child
         # A graceful reload would leave old connections without health checks.
-        log.info("restarting HAProxy, because the controller nodes have changed")
+        log.info("restarting HAProxy, because the controllers or their addresses have changed")
         await self.stop(child)
         return await self.start()
 

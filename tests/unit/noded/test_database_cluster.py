@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import socket
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 from urllib.parse import parse_qs, urlsplit
 
 import msgspec
@@ -21,7 +23,15 @@ from core.real import RealEnv
 from core.rpc.membership import Member
 from core.rpc.mtls import Trust
 from noded import wire
-from noded.database_cluster import certificates, configuration, packages, record, seat_files, steps
+from noded.database_cluster import (
+    certificates,
+    configuration,
+    packages,
+    programs,
+    record,
+    seat_files,
+    steps,
+)
 from noded.database_cluster.api_pause import pause_apis
 from noded.database_cluster.layout import CLIENT, MEMBER, Cluster, Record, Seat, common_name
 from noded.database_cluster.messages import Configure, CreateKeys, StepRequest, Vacate
@@ -170,6 +180,28 @@ def test_seat_is_taken_kept_and_vacated(alpha: Installation) -> None:
     assert not directory.exists()
     assert not list(record.ha_directory(alpha).glob("*.key"))
     assert "etcd" not in daemon_names(alpha)
+
+
+def test_haproxy_restarts_when_a_controller_becomes_resolvable(
+    alpha: Installation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    resolve = Mock(side_effect=socket.gaierror)
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+    monkeypatch.setattr(packages, "missing_packages", lambda **_: [])
+    monkeypatch.setattr(seat_files, "daemon_account", Mock())
+    monkeypatch.setattr(programs, "Child", lambda *_, **__: AsyncMock())
+
+    async def scenario() -> None:
+        haproxy = programs.HaProxy(alpha)
+        first = await haproxy.start()
+        assert await haproxy.follow_changes(first) is first
+        resolve.side_effect = None
+        second = await haproxy.follow_changes(first)
+        assert second is not first
+        resolve.side_effect = socket.gaierror  # A later DNS outage changes nothing.
+        assert await haproxy.follow_changes(second) is second
+
+    asyncio.run(scenario())
 
 
 def test_url_survives_any_directory_name(tmp_path: Path) -> None:
