@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
@@ -76,7 +77,8 @@ async def import_snapshot(path: Path, url: str) -> None:
     The tables are created at the snapshot's revisions, and the next start migrates them.
 
     Raises:
-        Refused: The snapshot has a revision or a table that this release does not have.
+        Refused: The snapshot has a revision or a table that this release does not have, or a
+            value that does not fit its column.
         Unavailable: The server is unreachable or rejects the import.
     """
     import asyncpg
@@ -121,12 +123,33 @@ async def _load_rows(connection: Any, snapshot: sqlite3.Connection) -> None:
         await connection.execute(f"ALTER TABLE {table} DROP CONSTRAINT {quoted(name)}")
     for table, columns in tables.items():
         await connection.execute(f"DELETE FROM {quoted(table)}")  # noqa: S608 - rows of migrations
-        records = decoded_rows(snapshot, table, columns)
-        await connection.copy_records_to_table(table, records=records, columns=list(columns))
+        await copy_table(connection, snapshot, table, columns)
     for table, name, definition in foreign_keys:
         await connection.execute(f"ALTER TABLE {table} ADD CONSTRAINT {quoted(name)} {definition}")
     for sequence in snapshot.execute(f"SELECT * FROM {SEQUENCES_TABLE}"):  # noqa: S608
         await connection.execute("SELECT setval(pg_get_serial_sequence($1, $2), $3)", *sequence)
+
+
+async def copy_table(
+    connection: Any, snapshot: sqlite3.Connection, table: str, columns: Mapping[str, str]
+) -> None:
+    """Copy the rows of a SQLite table through an asyncpg connection.
+
+    Raises:
+        Refused: A value does not fit its column. SQLite enforces neither lengths nor ranges.
+    """
+    import asyncpg
+
+    records = decoded_rows(snapshot, table, columns)
+    try:
+        await connection.copy_records_to_table(table, records=records, columns=list(columns))
+    except (asyncpg.DataError, OverflowError) as error:
+        # The rest of the context quotes the value.
+        place = re.search(r"line \d+, column \w+", getattr(error, "context", None) or "")
+        where = f"table {table}, {place[0]}" if place else f"table {table}"
+        reason = str(error).partition("\n")[0]
+        text = f"PostgreSQL rejects a value in {where} ({reason}): change or delete that resource"
+        raise Refused("BadRow", text) from None
 
 
 def decoded_rows(

@@ -49,7 +49,8 @@ async def move_to_postgresql(installation: Installation, cluster_id: str) -> Non
     After a failure or a kill, the APIs resume on SQLite.
 
     Raises:
-        Unavailable: PostgreSQL or the supervisor does not respond, or PostgreSQL rejects a row.
+        Unavailable: PostgreSQL or the supervisor does not respond.
+        Refused: PostgreSQL rejects a row.
         Corrupt: The SQLite database is damaged, or the copy differs from it.
     """
     config = installation.config()

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import sqlite3
 from pathlib import Path
+from unittest.mock import Mock
 
+import asyncpg
 import msgspec
 import pytest
 from click.testing import CliRunner
 
 from cli.cloud.desired_config import desired_config
 from cli.cluster.readdress import check_cluster_change
+from cli.database_snapshot import copy_table
 from cli.ha import requirements
 from cli.ha.requirements import Inspection
 from cli.ha.sqlite_move import write_snapshot
@@ -126,6 +130,15 @@ def test_sequences_continue_after_deleted_rows(tmp_path: Path) -> None:
     with contextlib.closing(sqlite3.connect(tmp_path / "copy.db")) as copy:
         sequences = sorted(copy.execute("SELECT * FROM archive_sequence"))
     assert sequences == [("plain", "n", 3), ("revoked", "n", 7)]
+
+
+def test_rejected_row_is_located_without_its_value() -> None:
+    error = asyncpg.StringDataRightTruncationError("value too long")
+    error.context = 'COPY port, line 7, column name: "secret"'
+    connection = Mock(copy_records_to_table=Mock(side_effect=[error, OverflowError("int32")]))
+    for place in (r"table port, line 7, column name \(value too long\):", r"table port \(int32"):
+        with pytest.raises(Refused, match=place):
+            asyncio.run(copy_table(connection, Mock(), "port", {}))
 
 
 def test_managed_database_follows_the_node_and_fixes_its_address(tmp_path: Path) -> None:
