@@ -76,7 +76,10 @@ def enable(data: Path, controllers: str, *, install: bool) -> None:
     if membership.keeper != installation.config().node:
         if not membership.controllers:
             raise Refused("NotKeeper", f"run this command on the primary node, {membership.keeper}")
-        click.echo("High availability is already enabled; see `ringstack ha status`.")
+        click.echo(
+            "High availability is already enabled; see `ringstack ha status`. To complete an "
+            f"interrupted run, repeat this command on the primary node, {membership.keeper}."
+        )
         return
     with exclusive_command(installation):
         asyncio.run(enabling.run(install=install))
@@ -86,12 +89,20 @@ def enable(data: Path, controllers: str, *, install: bool) -> None:
 
 def _print_next_steps(installation: Installation) -> None:
     from cli.cloud.floating_ips import floating_ip_warnings
+    from cli.ha.requirements import essential_storage_nodes
+    from ring.store import RingStore
 
     try:
         warnings = asyncio.run(floating_ip_warnings(installation))
     except RingstackError as error:
         warnings = [f"the check failed ({error.message}): run `ringstack doctor`"]
     click.echo("Every node now serves the APIs. Next steps:")
+    if epoch := RingStore(installation.ring).current():
+        for node in essential_storage_nodes(epoch):
+            click.echo(
+                f"  - Storage does not survive the loss of node {node}: spread the data over three "
+                "nodes with `ringstack ring plan` and `ring apply`."
+            )
     click.echo("  - Check the cluster with `ringstack ha status`.")
     click.echo("  - Give clients one address that survives a node: see `ringstack ha keepalived`.")
     click.echo("  - Create a backup with `ringstack backup create`.")

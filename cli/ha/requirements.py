@@ -10,6 +10,7 @@ from core.rpc.membership import Membership
 from noded.database_cluster.layout import CONTROLLER_COUNT, SHARED_FORMAT
 from noded.database_cluster.messages import NodeReport
 from noded.database_cluster.verdict import Health
+from ring.epoch import Epoch
 
 CLOCK_SKEW_S_MAX = 2.0
 SPARE_BYTES = 2 << 30  # For the WAL, which a standby that is down retains, and for etcd.
@@ -107,6 +108,14 @@ def service_problems(reports: Mapping[str, NodeReport], primary: str) -> list[st
         for name, disabled in services.items()
         if disabled != services.get(primary, disabled)
     ]
+
+
+def essential_storage_nodes(epoch: Epoch) -> list[str]:
+    """Return the nodes without which some partition of the ring has no majority."""
+    device_ids: dict[str, set[int]] = {}
+    for device in epoch.devices:
+        device_ids.setdefault(device.node, set()).add(device.id)
+    return sorted(node for node, ids in device_ids.items() if epoch.count_without_majority(ids))
 
 
 def common_version(reports: Mapping[str, NodeReport]) -> int:

@@ -28,6 +28,8 @@ from noded.database_cluster import steps
 from noded.database_cluster.layout import Cluster, Record
 from noded.database_cluster.messages import NodeReport
 from noded.database_cluster.record import managed_url, write_record
+from ring.store import RingStore
+from tests.support.local_cluster import ring_of
 from tests.unit.noded.cluster import add_node, create_primary
 
 READY = NodeReport(0, 4, postgresql_versions=(15,), free_bytes=1 << 40)
@@ -106,6 +108,12 @@ def test_replacement_is_new_resumed_or_refused(old: str, new: str, result: str) 
     with contextlib.nullcontext() if result else pytest.raises(Refused):
         controllers = requirements.replaced_controllers(membership("12345", "abc"), old, new)
         assert controllers == tuple(result)
+
+
+def test_ring_on_one_node_is_reported(tmp_path: Path) -> None:
+    epoch = RingStore(create_primary(tmp_path / "alpha").ring).current()
+    assert requirements.essential_storage_nodes(epoch) == ["alpha"]
+    assert not requirements.essential_storage_nodes(ring_of([f"unix:/{n}" for n in range(3)]))
 
 
 def test_two_nodes_are_too_few(tmp_path: Path) -> None:
