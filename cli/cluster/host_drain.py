@@ -6,6 +6,7 @@ Each step reads the current state first, so an interrupted drain can be repeated
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Callable
 from typing import NamedTuple
@@ -330,7 +331,10 @@ class Drain:
                 raise Conflict("NoAgent", "no other host has a live, enabled DHCP agent")
             path = f"{NETWORK}/agents/{others[0]['id']}/dhcp-networks"
             await self._api.call("POST", path, {"network_id": network["id"]})
-        await self._api.call("DELETE", f"{agent_path}/{network['id']}")
+        # A conflict means that the network is not assigned to this host. The host then only keeps a
+        # DHCP port for live-migrated guests, and their new hosts also answer at its address.
+        with contextlib.suppress(Conflict):
+            await self._api.call("DELETE", f"{agent_path}/{network['id']}")
         return ", ".join(agent["host"] for agent in others)
 
 

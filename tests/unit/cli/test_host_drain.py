@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -15,6 +16,7 @@ from core.errors import NotFound
 from core.http.client import Reply
 from core.rpc import service_wire
 from core.rpc.service_server import request_of
+from networkd.port_migration import PortMigration
 from tests.support.compute_harness import NETWORK, ComputeHarness
 from tests.support.identity_harness import reply_of
 
@@ -100,6 +102,18 @@ def test_drain_moves_stopped_servers_and_networks_and_lists_the_rest(site: Compu
     assert service() == ("enabled", None)
     with pytest.raises(NotFound, match="host1, host2"):
         site.run(find_host(api, "host3"))
+
+
+def test_dhcp_port_of_a_migrated_guest_does_not_fail_the_drain(
+    site: ComputeHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(PortMigration, "lagging_hosts", AsyncMock(return_value=[]))
+    [subnet] = network_call(site, "GET", "/subnets")["subnets"]
+    network_call(site, "PUT", f"/subnets/{subnet['id']}", {"subnet": {"enable_dhcp": True}})
+    site.boot(name="web")
+    site.add_host("host2")
+    outcomes = InProcessApi(site).drain("host1").values()
+    assert [(outcome.problem, outcome.target) for outcome in outcomes] == [("", "host2")] * 2
 
 
 def test_running_server_is_restarted_only_on_request(site: ComputeHarness) -> None:
