@@ -15,6 +15,7 @@ from networkd.plan import names
 # The kernel's names for these link types.
 BRIDGE, VETH, VXLAN, TAP = "bridge", "veth", "vxlan", "tun"
 MACHINE = ""  # Name of the machine's own namespace.
+CLAIM_ETHERTYPE = 0x88B5  # Reserved for local use by IEEE 802.
 
 
 class Link(msgspec.Struct, frozen=True):

@@ -14,7 +14,8 @@ Three rules apply regardless of port security:
   guest.
 - The number of source MACs is limited, because every host of the network learns each one and the
   kernel sets no limit.
-- Packets that would reach a node as tunnel frames cannot leave for a physical network.
+- Router claims, and packets that would reach a node as tunnel frames, cannot leave for a physical
+  network.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from core.settings.network import TUNNEL_PORT
 from networkd.contract import Network, Port
 from networkd.plan import names, values
 from networkd.plan.network import METADATA
-from networkd.plan.plan import Table
+from networkd.plan.plan import CLAIM_ETHERTYPE, Table
 
 FAMILY, NAME = "bridge", "rs_guard"
 PORT_CACHE_SIZE = (
@@ -212,12 +213,12 @@ def _router_port_chains(number: int) -> list[str]:
 
 
 def _uplink_chain(nodes: Iterable[str], tunnel_port: int) -> list[str]:
-    """Return the chain that stops guests from sending forged VXLAN packets to cluster nodes.
+    """Return the chain that stops guests from sending forged claims and VXLAN packets to nodes.
 
     The chain applies to traffic that leaves for a physical network. It drops UDP packets to
     `tunnel_port` at the addresses in `nodes`.
     """
-    lines = ["chain outward {"]
+    lines = ["chain outward {", f'iifname "tap*" meta protocol {CLAIM_ETHERTYPE:#06x} drop']
     for version, header in ((4, "ip"), (6, "ip6")):
         if node_addresses := values.collapsed(
             (node for node in nodes if values.version(node) == version), version

@@ -18,11 +18,10 @@ from typing import NamedTuple
 from networkd.contract import Network, Router
 from networkd.plan import names, values
 from networkd.plan.host_config import HostConfig
-from networkd.plan.plan import Table
+from networkd.plan.plan import CLAIM_ETHERTYPE, Table
 from networkd.plan.router import all_ports
 
 FAMILY, NAME = "bridge", "rs_claims"
-ETHERTYPE = 0x88B5  # Reserved for local use by IEEE 802.
 FRAME_BYTES = 60  # The minimum of Ethernet.
 
 
@@ -58,7 +57,7 @@ def _host_tag(host_config: HostConfig) -> str:
 def frame(bridged: BridgedRouter, host_config: HostConfig) -> bytes:
     """Return the Ethernet frame with which this host claims a router."""
     source = bridged.mac.replace(":", "")
-    head = bytes.fromhex(f"{'ff' * 6}{source}{ETHERTYPE:04x}{_host_tag(host_config)}")
+    head = bytes.fromhex(f"{'ff' * 6}{source}{CLAIM_ETHERTYPE:04x}{_host_tag(host_config)}")
     return head.ljust(FRAME_BYTES, b"\0")
 
 
@@ -82,7 +81,7 @@ def tables(routers: Iterable[BridgedRouter], host_config: HostConfig) -> tuple[T
         *(f'{change} @{muted} {{ "{link}" }}' for change, link in changes),
         "}",
         "chain prerouting { type filter hook prerouting priority -360; policy accept;",
-        f"ether type {ETHERTYPE:#06x} jump claims",
+        f"ether type {CLAIM_ETHERTYPE:#06x} jump claims",
         f"iifname @{muted} drop",
         "}",
     ]

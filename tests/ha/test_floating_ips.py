@@ -14,6 +14,7 @@ import pytest
 
 from core.runtime.netns import host_namespace, list_namespaces
 from networkd.plan import names, router_claims
+from networkd.plan.plan import CLAIM_ETHERTYPE
 from sim.chaos.network import ip
 from tests.support import network_lab
 from tests.support.ha_lab import Api, HaLab, Machine, until
@@ -94,7 +95,7 @@ class Site:
 
     def send_claim(self) -> None:
         """Broadcast a claim for the router, as another host would."""
-        head = f"{'ff' * 6}{self._gateway_mac.replace(':', '')}{router_claims.ETHERTYPE:04x}"
+        head = f"{'ff' * 6}{self._gateway_mac.replace(':', '')}{CLAIM_ETHERTYPE:04x}"
         with socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as sender:
             sender.bind(("public", 0))
             sender.send(bytes.fromhex(head).ljust(router_claims.FRAME_BYTES, b"\0"))

@@ -237,6 +237,11 @@ def test_frames_of_stale_ports_are_dropped() -> None:
     assert f"ether saddr {GUEST.mac} drop" in rules(HOST, stale_ports=stale, **flat)
 
 
+def test_guests_cannot_send_router_claims_to_a_physical_network() -> None:
+    rules = build_plan(STATE).spaces[HOST].tables[0].text
+    assert 'chain outward {\niifname "tap*" meta protocol 0x88b5 drop' in rules
+
+
 def test_router_gets_interfaces_only_on_known_networks() -> None:
     interface = RouterPort(
         uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("10.0.0.1", 24),), ("10.0.0.0/24",)
