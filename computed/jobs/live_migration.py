@@ -18,6 +18,7 @@ from computed.service import Service
 from computed.tables.host import MigrationRow, sent_state
 from computed.tables.job import JobRow
 from core.errors import NotFound, Refused, RingstackError, Unavailable
+from core.jobs.worker import Reschedule
 from core.sql import rows
 from core.sql.database import Connection
 
@@ -73,7 +74,7 @@ class LiveMigrationJob(ServerJob):
                 if not await self._is_prepared(migration, facts):
                     return
             elif decision == Decision.PREPARE and not await self._has_slot(migration):
-                return
+                raise Reschedule(WAIT_S)  # Earlier migrations may need this job's worker slot.
             if decision != Decision.WAIT:
                 await self._apply(decision)
         except Refused as error:
