@@ -27,7 +27,7 @@ from core.real import write_durably
 from core.rpc.link import LOST, Link
 from core.rpc.membership import Member, decode_signed
 from core.rpc.mtls import AUTHORITY, MEMBERSHIP_FILE, Trust
-from noded import join_client, wire
+from noded import join_client, ring_lock, wire
 from noded.peer_rotation import PeerRotation, peers_per_round
 from noded.shared_keys import SharedKeys
 from ring.epoch import Epoch
@@ -281,7 +281,7 @@ def accept_membership(trust: Trust, store: RingStore, data: bytes) -> None:
     )
 
     signed = certificate_authority.verify((trust.directory / AUTHORITY).read_bytes(), data)
-    with store.locked(wait_s=LOCK_WAIT_S):
+    with ring_lock.locked(store, LOCK_WAIT_S):
         if signed.roster.version > trust.membership().version:
             write_durably(trust.directory / MEMBERSHIP_FILE, data)
             log.info(

@@ -16,7 +16,6 @@ from __future__ import annotations
 import fcntl
 import mmap
 import os
-import time
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -48,7 +47,6 @@ LOCK_NAME = ".lock"
 FILE_MODE = 0o644
 
 EPOCHS_KEPT = 16
-LOCK_POLL_S = 0.02
 
 
 class RingStore:
@@ -276,8 +274,8 @@ class RingStore:
         write_durably(self.directory / THROTTLE_NAME, encode_throttle(throttle), FILE_MODE)
 
     @contextmanager
-    def locked(self, wait_s: float = 0.0) -> Iterator[None]:
-        """Hold the ring's exclusive writer lock, blocking for at most `wait_s` to get it.
+    def locked(self) -> Iterator[None]:
+        """Hold the ring's exclusive writer lock.
 
         Raises:
             Conflict: Another writer holds the lock.
@@ -286,14 +284,12 @@ class RingStore:
         if not self.directory.is_dir():
             raise self._no_ring()
         with (self.directory / LOCK_NAME).open("a") as lock:
-            for _ in range(1 + round(wait_s / LOCK_POLL_S)):
-                try:
-                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    break
-                except BlockingIOError:
-                    time.sleep(min(wait_s, LOCK_POLL_S))
-            else:
-                raise Conflict("RingLocked", "another command is changing this ring; try again")
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise Conflict(
+                    "RingLocked", "another command is changing this ring; try again"
+                ) from None
             yield
 
 

@@ -13,7 +13,7 @@ from core.rpc.membership import Membership, encode_signed
 from core.rpc.mtls import Trust
 from core.sql.database import Connection
 from core.sql.schema_upgrade import migrate
-from noded import certificate_authority
+from noded import certificate_authority, ring_lock
 from noded.cluster_state import cache, checkout, sealed_keys, staging, state_rows
 from noded.cluster_state.cache import MEMBERSHIP, State
 from noded.cluster_state.lease import FIRST_TERM
@@ -59,7 +59,7 @@ def _move_to_database(installation: Installation, controllers: Sequence[str]) ->
     for directory in (installation.credential_keys, installation.volume_keys):
         keyring.create(directory, RealEnv())
     rings = RingStore(installation.ring)
-    with rings.locked(wait_s=cache.LOCK_WAIT_S), open_session(installation) as session:
+    with ring_lock.locked(rings, cache.LOCK_WAIT_S), open_session(installation) as session:
         old = Trust(installation.identity).membership()
         rings.draft()  # Resets a draft that is older than the ring.
         files = staging.read_state(installation.data)

@@ -16,7 +16,7 @@ from core.installation import Installation
 from core.real import write_durably
 from core.rpc.membership import decode_signed
 from core.rpc.mtls import AUTHORITY, MEMBERSHIP_FILE
-from noded import certificate_authority, join_token
+from noded import certificate_authority, join_token, ring_lock
 from ring.file import decode_epoch
 from ring.goal import decode_throttle
 from ring.store import DRAFT_NAME, FILE_MODE, GOAL_NAME, LAST_BUILT_NAME, THROTTLE_NAME, RingStore
@@ -93,7 +93,7 @@ def install(installation: Installation, state: State, expected: Cache | None) ->
         Conflict: Another process holds the ring's lock.
         OSError: A file cannot be written.
     """
-    with RingStore(installation.ring).locked(wait_s=LOCK_WAIT_S):
+    with ring_lock.locked(RingStore(installation.ring), LOCK_WAIT_S):
         if expected is not None and read_cache(installation.data) != expected:
             return None
         write_files(installation, state)

@@ -16,6 +16,7 @@ from core.errors import Conflict
 from core.installation import Installation
 from core.rpc.membership import Membership, decode_signed
 from core.rpc.mtls import MEMBERSHIP_FILE, Trust
+from noded import ring_lock
 from noded.cluster_state.lease import Fence
 from ring.store import RingStore
 
@@ -57,7 +58,7 @@ def change(installation: Installation, fence: Fence | None = None) -> Iterator[C
     """
     if not has_controllers(installation):
         rings = RingStore(installation.ring)
-        with rings.locked(wait_s=LOCK_WAIT_S):
+        with ring_lock.locked(rings, LOCK_WAIT_S):
             if not has_controllers(installation):  # The activation holds the same lock.
                 yield Checkout(rings, installation.identity)
                 return
