@@ -212,11 +212,16 @@ class Migrator(Protocol):
     """Contract for the live migration of guests. Errors are those of `Hypervisor`."""
 
     def accept(
-        self, domain: Domain, migration: Migration, on_hand_over: Callable[[], None]
+        self,
+        domain: Domain,
+        migration: Migration,
+        on_hand_over: Callable[[], None],
+        on_error: Callable[[Exception], None],
     ) -> AbstractAsyncContextManager[None]:
         """Accept a defined guest from the migration's source for the duration of the context.
 
         The guest arrives paused. `on_hand_over` is called once the source's copy has ended.
+        `on_error` receives the reason if a request of the source is rejected.
         """
         ...
 

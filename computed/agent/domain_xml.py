@@ -252,7 +252,8 @@ def serialize_xml(element: etree._Element) -> str:
     return str(etree.tostring(element, encoding="unicode"))
 
 
-def _parse_xml(xml: str) -> etree._Element:
+def parse_xml(xml: str) -> etree._Element:
+    """Parse domain XML without resolving entities, or raise Corrupt."""
     parser = etree.XMLParser(resolve_entities=False, no_network=True)
     try:
         return etree.fromstring(xml, parser)
@@ -262,13 +263,13 @@ def _parse_xml(xml: str) -> etree._Element:
 
 def devices_of(xml: str) -> Devices:
     """Return the devices of a domain, or raise Corrupt if its XML is invalid."""
-    root = _parse_xml(xml)
+    root = parse_xml(xml)
     return Devices(_aliases(root, "devices/disk"), _aliases(root, "devices/interface"))
 
 
 def device_xml(xml: str, kind: str, alias: str) -> str | None:
     """Return the XML of a domain's `disk` or `interface` device by alias, or None."""
-    for element in _parse_xml(xml).iterfind(f"devices/{kind}"):
+    for element in parse_xml(xml).iterfind(f"devices/{kind}"):
         alias_element = element.find("alias")
         if alias_element is not None and alias_element.get("name") == ALIAS_PREFIX + alias:
             return serialize_xml(element)
@@ -281,7 +282,7 @@ def disks_without_reconnect(xml: str) -> list[Disk]:
     Each result has only the fields that identify the disk and describe its connection.
     """
     disks = []
-    for element in _parse_xml(xml).iterfind("devices/disk"):
+    for element in parse_xml(xml).iterfind("devices/disk"):
         source = element.find("source[@protocol='nbd']")
         if source is None or source.find("reconnect") is not None:
             continue
@@ -308,7 +309,7 @@ def with_disk(xml: str, disk: Disk) -> str:
     If the disk takes another disk's boot position, as a rescue disk does, the other disks move
     after it.
     """
-    root = _parse_xml(xml)
+    root = parse_xml(xml)
     orders = [
         (boot_element, int(boot_element.get("order", "0")))
         for boot_element in root.iterfind("devices/disk/boot")
@@ -340,7 +341,7 @@ def with_current_paths(xml: str, disks: Iterable[Disk], files: Iterable[str]) ->
     Return None if the XML is already up to date. Each path in `files` replaces the paths with the
     same base name, because the data directory may have been moved.
     """
-    root, changed = _parse_xml(xml), False
+    root, changed = parse_xml(xml), False
     current_sources = {
         ALIAS_PREFIX + disk.attachment_id: disk_element(disk).find("source") for disk in disks
     }
@@ -373,7 +374,7 @@ def target_of(xml: str, alias: str) -> str | None:
     element = device_xml(xml, "disk", alias)
     if element is None:
         return None
-    target = _parse_xml(element).find("target")
+    target = parse_xml(element).find("target")
     return None if target is None else target.get("dev")
 
 

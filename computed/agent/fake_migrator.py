@@ -48,8 +48,13 @@ class FakeMigrator:
 
     @contextlib.asynccontextmanager
     async def accept(
-        self, domain: Domain, migration: Migration, on_hand_over: Callable[[], None]
+        self,
+        domain: Domain,
+        migration: Migration,
+        on_hand_over: Callable[[], None],
+        on_error: Callable[[Exception], None],
     ) -> AsyncIterator[None]:
+        del on_error
         self.on_step("accept")
         if migration.source not in self._peers:
             self.guests[domain.server_id].power = PAUSED

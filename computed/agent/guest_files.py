@@ -8,7 +8,20 @@ import socket
 from collections.abc import Iterable
 from pathlib import Path
 
+from computed.agent.domain_xml import (
+    config_drive_path,
+    console_socket,
+    serial_log,
+    serial_socket,
+    variables_path,
+)
 from core.errors import NotFound
+
+
+def guest_file_paths(directory: str, server_id: str) -> list[str]:
+    """Return the paths of a guest's files on the host, with the serial log first."""
+    path_builders = serial_log, config_drive_path, serial_socket, console_socket, variables_path
+    return [path_of(directory, server_id) for path_of in path_builders]
 
 
 def connect_console(path: str) -> socket.socket:

@@ -15,12 +15,11 @@ import asyncio
 import contextlib
 import logging
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from types import ModuleType
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -34,18 +33,18 @@ from computed.agent.domain_xml import (
     device_xml,
     devices_of,
     disk_element,
-    disks_without_reconnect,
     domain_xml,
     interface_element,
     serial_log,
     serial_socket,
     serialize_xml,
     target_of,
-    variables_path,
     with_current_paths,
     with_disk,
 )
-from computed.agent.guest_files import connect_console, last_bytes, remove_files
+from computed.agent.guest_files import connect_console, guest_file_paths, last_bytes, remove_files
+from computed.agent.libvirt_migrator import LibvirtMigrator
+from computed.agent.libvirt_session import LibvirtSession, enable_reconnect
 from computed.agent.libvirtd import rotated_logs
 from computed.contract import (
     CRASHED,
@@ -63,12 +62,10 @@ from computed.contract import (
     Observed,
 )
 from core.env import Env
-from core.errors import NotFound, Refused, RingstackError, Unavailable
+from core.errors import NotFound, Refused, Unavailable
 
 log = logging.getLogger("ringstack.compute")
-T = TypeVar("T")
 
-THREADS = 4
 # Threads for slow calls. All pools together must stay below `libvirtd.REQUESTS_MAX`.
 SLOW_CALL_THREADS = 8
 GUEST_AGENT_TIMEOUT_S = 8  # Timeout for a response from the guest agent.
@@ -82,63 +79,26 @@ class LibvirtHypervisor:
 
     def __init__(self, env: Env, uri: str, host_settings: HostSettings, capacity: Capacity) -> None:
         self._env = env
-        self._uri = uri
         self._host_settings = host_settings
         self._capacity = capacity
-        self._default_pool = ThreadPoolExecutor(THREADS, "libvirt")
         self._slow_call_pool = ThreadPoolExecutor(SLOW_CALL_THREADS, "libvirt-slow")
         self._observe_pool = ThreadPoolExecutor(1, "libvirt-observe")
         self._statistics_pool = ThreadPoolExecutor(1, "libvirt-stats")
-        self._libvirt: ModuleType = libvirt_loader.load()
-        self._libvirt.registerErrorHandler(
-            lambda _context, _error: None, None
-        )  # Do not print errors, because they are also raised.
-        self._connection: Any = None
+        self._session = session = LibvirtSession(uri)
+        self._libvirt = session.libvirt
+        self._run, self._connect, self._domain = session.run, session.connect, session.domain
+        self.migrator = LibvirtMigrator(session, host_settings.directory)
         self._started_us: dict[str, int] = {}
-
-    async def _run(self, func: Callable[[], T], pool: ThreadPoolExecutor | None = None) -> T:
-        """Run a blocking call in a thread.
-
-        Errors from libvirt are converted to NotFound, Refused or Unavailable.
-        """
-
-        def guarded() -> T:
-            try:
-                return func()
-            except self._libvirt.libvirtError as error:
-                raise self._translate_error(error) from None
-
-        return await asyncio.get_running_loop().run_in_executor(pool or self._default_pool, guarded)
-
-    def _translate_error(self, error: Any) -> RingstackError:
-        code, message = error.get_error_code(), str(error.get_error_message())
-        libvirt = self._libvirt
-        if code == libvirt.VIR_ERR_NO_DOMAIN:
-            return NotFound("NoMachine", message)
-        if code in {libvirt.VIR_ERR_XML_ERROR, libvirt.VIR_ERR_CONFIG_UNSUPPORTED}:
-            return Refused("BadMachine", message)
-        return Unavailable("Hypervisor", message)
-
-    def _connect(self) -> Any:
-        if self._connection is None or not self._connection.isAlive():
-            self._connection = self._libvirt.open(self._uri)
-        return self._connection
-
-    def _domain(self, server_id: str) -> Any:
-        return self._connect().lookupByUUIDString(server_id)
 
     def close(self) -> None:
         """Close the libvirt connection. The guests keep running."""
         for pool in (
-            self._default_pool,
             self._slow_call_pool,
             self._observe_pool,
             self._statistics_pool,
         ):
             pool.shutdown(wait=True)
-        if self._connection is not None:
-            with contextlib.suppress(self._libvirt.libvirtError):
-                self._connection.close()
+        self._session.close()
 
     # -- Observation ------------------------------------------------------------------------------
 
@@ -313,7 +273,9 @@ class LibvirtHypervisor:
                 saved_xml = domain.managedSaveGetXMLDesc(
                     self._libvirt.VIR_DOMAIN_SAVE_IMAGE_XML_SECURE
                 )
-                updated_xml = with_current_paths(saved_xml, disks, self._files(server_id))
+                updated_xml = with_current_paths(
+                    saved_xml, disks, guest_file_paths(self._host_settings.directory, server_id)
+                )
                 if updated_xml is not None:
                     domain.managedSaveDefineXML(updated_xml)
                 domain.createWithFlags(self._libvirt.VIR_DOMAIN_START_PAUSED)
@@ -336,13 +298,8 @@ class LibvirtHypervisor:
         with contextlib.suppress(NotFound):
             await self._run(lambda: self._destroy(server_id))
         self._started_us.pop(server_id, None)
-        files = self._files(server_id)
+        files = guest_file_paths(self._host_settings.directory, server_id)
         await self._run(lambda: remove_files([*rotated_logs(files[0]), *files]))
-
-    def _files(self, server_id: str) -> list[str]:
-        """Return the paths of a guest's files on the host, with the serial log first."""
-        path_builders = serial_log, config_drive_path, serial_socket, console_socket, variables_path
-        return [path_of(self._host_settings.directory, server_id) for path_of in path_builders]
 
     def _destroy(self, server_id: str) -> None:
         libvirt, domain = self._libvirt, self._domain(server_id)
@@ -422,7 +379,7 @@ class LibvirtHypervisor:
                 and device_xml(domain.XMLDesc(), "disk", disk.attachment_id) is None
             ):
                 domain.attachDeviceFlags(hotplug_xml, libvirt.VIR_DOMAIN_AFFECT_LIVE)
-                _enable_reconnect(domain, disk.attachment_id)
+                enable_reconnect(domain, disk.attachment_id)
 
         await self._run(call)
 
@@ -565,18 +522,10 @@ class LibvirtHypervisor:
         return (self._env.wall_us() - started_us) // 1_000_000
 
 
-def _enable_reconnect(domain: Any, attachment_id: str | None = None) -> None:
-    """Make one disk of an active guest, or all its disks, survive a restart of the block daemon."""
-    monitor = partial(libvirt_loader.monitor_command, domain)
-    for disk in disks_without_reconnect(domain.XMLDesc()):
-        if attachment_id in {None, disk.attachment_id}:
-            nbd_connection.replace_connection(monitor, disk)
-
-
 def _unpause(domain: Any) -> None:
     """Prepare the disks of a paused guest, and then run it.
 
     A failure leaves the guest paused, so the agent's next plan resumes it and repeats both steps.
     """
-    _enable_reconnect(domain)
+    enable_reconnect(domain)
     domain.resume()

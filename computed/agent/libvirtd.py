@@ -97,6 +97,7 @@ class Libvirtd:
         self._pid_file = directory / "libvirtd.pid"
         self._logger_pid_file = directory / "virtlogd.pid"
         self.socket = directory / "sock" / "libvirt-sock"
+        self.run_directory = directory / "run"  # The daemon and its guests see it as /run/libvirt.
 
     @property
     def uri(self) -> str:

@@ -23,15 +23,18 @@ from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
 from computed.agent.loop import Agent, CommandLog
 from computed.agent.meters import measure_forever, open_meters
+from computed.agent.migration_tunnel import Tunnel
 from computed.agent.nvram import NvramStore
 from computed.agent.outbox import OUTBOX_DIR
 from computed.agent.paths import HostPaths
 from computed.agent.rpc import AgentRpc, listen
 from computed.contract import Capacity
 from core.installation import Installation, has_telemetry
+from core.node_ports import LIVE_MIGRATION, node_port
 from core.observability.metric_catalog import COMPUTE_MACHINES
 from core.observability.metrics import Metrics
 from core.real import RealEnv, make_directory
+from core.rpc.mtls import Trust
 from core.rpc.service_client import ServiceLink
 from core.runtime import daemon
 from core.runtime.netns import ensure, host_namespace
@@ -42,11 +45,12 @@ KIB = 1024
 RESERVED_MB = 512  # Host memory reserved for the cloud's own processes.
 
 
-def capacity_of(paths: HostPaths, virt_type: str) -> Capacity:
+def capacity_of(paths: HostPaths, virt_type: str, migration_address: str = "") -> Capacity:
     """Return the resources that this machine offers to guests."""
     lines = Path("/proc/meminfo").read_text().splitlines()
     total_kib = next(int(line.split()[1]) for line in lines if line.startswith("MemTotal:"))
     disk_stats = os.statvfs(paths.directory)
+    cpu_vendor, cpu_features = guest_cpu(virt_type, Path("/proc/cpuinfo").read_text())
     return Capacity(
         vcpus=os.cpu_count() or 1,
         memory_mb=max(0, total_kib // KIB - RESERVED_MB),
@@ -57,7 +61,28 @@ def capacity_of(paths: HostPaths, virt_type: str) -> Capacity:
         host_ip=paths.address,
         cpu_info={"arch": "x86_64"},
         traits=("HW_ARCH_X86_64", "COMPUTE_VIRTIO"),
+        migration_address=migration_address,
+        cpu_vendor=cpu_vendor,
+        cpu_features=cpu_features,
     )
+
+
+def guest_cpu(virt_type: str, cpuinfo: str) -> tuple[str, str]:
+    """Return the vendor and features of the guests' CPU, given the text of /proc/cpuinfo.
+
+    An emulated CPU depends only on the version of QEMU.
+    """
+    if virt_type != "kvm":
+        return "", ""
+    lines = (line.partition(":") for line in cpuinfo.partition("\n\n")[0].splitlines())
+    fields = {name.strip(): value.strip() for name, _, value in lines}
+    return fields.get("vendor_id", ""), " ".join(sorted(fields.get("flags", "").split()))
+
+
+def migration_address_at(node_address: str) -> str:
+    """Return HOST:PORT for live migrations, given a node's address `[tls:]HOST:PORT`."""
+    host = node_address.removeprefix("tls:").rpartition(":")[0]
+    return f"{host}:{node_port(node_address, LIVE_MIGRATION[0])}"
 
 
 async def serve(data: Path) -> None:
@@ -74,7 +99,13 @@ async def serve(data: Path) -> None:
         acceleration.detect_accelerator(), libvirtd.start(host_uuid)
     )
     host_settings = HostSettings(virt_type, str(paths.guest_dir))
-    hypervisor = LibvirtHypervisor(env, libvirtd.uri, host_settings, capacity_of(paths, virt_type))
+    trust = Trust(installation.identity)
+    member = trust.membership().member(config.node) if config.cluster_listen else None
+    capacity = capacity_of(paths, virt_type, migration_address_at(member.address) if member else "")
+    hypervisor = LibvirtHypervisor(env, libvirtd.uri, host_settings, capacity)
+    if config.cluster_listen:
+        tunnel = Tunnel(trust, migration_address_at(config.cluster_listen))
+        hypervisor.migrator.connect(tunnel, libvirtd)
     link = ServiceLink.to_api(env, installation)
     api = ComputeApiClient(link, paths.host, installation)
     freezer = Freezer(lambda _: hypervisor, paths.guest_dir)
@@ -114,6 +145,7 @@ async def serve(data: Path) -> None:
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
+    await agent.migrations.close()
     rpc_server.close()
     await freezer.close()
     link.close()

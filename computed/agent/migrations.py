@@ -86,6 +86,7 @@ class _Participant:
         elif self._fault != _reason(error):
             log.warning("live migration of server %s: %s", self._server_id, _reason(error))
         self._fault = self._fault or _reason(error)
+        self._on_change()
 
     async def _wait_until(self, condition: Callable[[], bool]) -> None:
         while not condition():
@@ -181,7 +182,7 @@ class _Target(_Participant):
     """The side that receives the guest."""
 
     nvram: NvramStore | None = None
-    _is_handed_over = False
+    _is_handed_over = _is_activated = False
 
     def _on_hand_over(self) -> None:
         self._is_handed_over = True
@@ -200,7 +201,7 @@ class _Target(_Participant):
         if self.migration.phase != protocol.SWITCHED:
             self._set_state(await self._until_done(self._refuse))
             await self._wait_until(lambda: self.migration.phase == protocol.SWITCHED)
-        if self._state != protocol.RESUMED or not self._is_handed_over:
+        if not self._is_activated:
             await self._until_done(self._activate)
         self._set_state(protocol.SETTLED)
 
@@ -216,7 +217,9 @@ class _Target(_Participant):
         elif (await self._guest()).power == RUNNING:
             self._set_state(protocol.RESUMED)
             return
-        async with self._migrator.accept(self._domain, self.migration, self._on_hand_over):
+        async with self._migrator.accept(
+            self._domain, self.migration, self._on_hand_over, self._record_fault
+        ):
             self._set_state(protocol.READY)
             await self._wait_until(lambda: self._is_handed_over or self._is_decided())
             if self._is_handed_over:
@@ -226,6 +229,7 @@ class _Target(_Participant):
 
     async def _activate(self) -> None:
         await self._migrator.activate(self._server_id, resume=self.desired.power == RUNNING)
+        self._is_activated = True
 
     async def _refuse(self) -> str:
         """Power off a copy that has not run, so that no delayed call can resume it."""

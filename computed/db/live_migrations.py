@@ -153,7 +153,9 @@ async def record_reports(
                 percent = 100 - 100 * report.memory.remaining // report.memory.total
                 progress: Partial[ServerRow] = {"progress": min(99, max(0, percent))}
                 await rows.update(db, servers.TABLE, row["server_id"], progress)
-        if report.fault and not state["reason"]:
+        # A rejection by the target is the cause of any error that the source has reported.
+        is_cause = host == row["target"] and report.state == protocol.READY
+        if report.fault and (is_cause or not state["reason"]):
             changes["reason"] = f"host {host} reported: {report.fault[:FAULT_CHARS]}"
         if {**state, **changes} != state:
             await update(db, service, row, **changes)

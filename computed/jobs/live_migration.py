@@ -196,9 +196,9 @@ class LiveMigrationJob(ServerJob):
             await self._wait_for_removal(hosts_of(migration)[1])
         volumes, attachment_ids = self.service.volumes.migration, await self._attachment_ids()
         await asyncio.gather(*map(volumes.disconnect_target, attachment_ids))
-        state = state_of(migration)
 
         async def finish(db: Connection) -> None:
+            state = state_of(await self._migration(db))
             for attachment_id in attachment_ids:
                 await volumes.cancel(db, attachment_id)
             status = "cancelled" if state["cancelled"] else "error"

@@ -13,10 +13,10 @@ from computed.agent import libvirt_loader
 from computed.agent.domain_xml import HostSettings
 from computed.agent.libvirt_driver import (
     SLOW_CALL_THREADS,
-    THREADS,
     LibvirtHypervisor,
     connect_console,
 )
+from computed.agent.libvirt_session import THREADS
 from computed.contract import Capacity
 from core.errors import NotFound, Unavailable
 from core.real import RealEnv
@@ -97,7 +97,7 @@ def test_unreadable_domain_is_not_reported_as_missing(*, gone: bool) -> None:
 
     async def work() -> None:
         hypervisor = LibvirtHypervisor(RealEnv(), "", HostSettings("", ""), CAPACITY)
-        hypervisor._connection = Connection()
+        hypervisor._session._connection = Connection()
         try:
             if gone:
                 assert await hypervisor.observe() == {}
@@ -138,7 +138,7 @@ def test_resume_wakes_a_guest_that_suspended_itself() -> None:
 
     async def work() -> None:
         hypervisor = LibvirtHypervisor(RealEnv(), "", HostSettings("", ""), CAPACITY)
-        hypervisor._connection = Connection()
+        hypervisor._session._connection = Connection()
         await hypervisor.resume("s1")
         hypervisor.close()
 
