@@ -229,6 +229,7 @@ class Migrator(Protocol):
         """Copy a guest to the target, where it stays paused, and end the local copy.
 
         Cancelling the call interrupts the transfer. Only `settle` gives the reliable outcome.
+        The call may perform `hand_over` as soon as the local copy can no longer run.
         """
         ...
 

@@ -10,6 +10,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import re
+from collections import deque
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -34,6 +36,9 @@ LOG_BYTES = 1 << 20
 FILE_TIMEOUT_S = 30.0
 DOWNTIME_MS = 100  # The guest is paused once the rest of its memory can be copied in this time.
 SETTLE_POLL_S = 0.05
+CONFIRM_POLL_S = 0.01
+# In this phase of its job, libvirt kills the guest, even if libvirtd is restarted meanwhile.
+CONFIRMED = re.compile(rb"<job [^>]*async='migration out' phase='confirm3'")
 TRANSFERS_MAX = 4
 # Announcements after 0, 50, 150, 300 and 500 ms.
 ANNOUNCE = {
@@ -61,6 +66,7 @@ class LibvirtMigrator:
         self._libvirt = session.libvirt
         self._pool = ThreadPoolExecutor(TRANSFERS_MAX, "libvirt-migrate")
         self._transfers: dict[str, asyncio.Future[None]] = {}  # By server ID.
+        self._handed_over = deque[str](maxlen=TRANSFERS_MAX)  # The latest migration IDs.
         self._connected: tuple[Tunnel, Libvirtd] | None = None
 
     def connect(self, tunnel: Tunnel, libvirtd: Libvirtd) -> None:
@@ -81,13 +87,34 @@ class LibvirtMigrator:
         if contents := await asyncio.to_thread(last_bytes, [drive], FILE_BYTES_MAX):
             await self._send_file(migration, CONFIG_DRIVE, contents)
         await self._send_file(migration, CONSOLE_LOG, self._console_log(server_id))
+        name = await self._session.run(lambda: self._session.domain(server_id).name())
+        status_file = libvirtd.run_directory / "qemu" / f"{name}.xml"
         async with contextlib.AsyncExitStack() as stack:
             for channel in (CONTROL, MEMORY):
                 path = libvirtd.run_directory / _socket_name(server_id, channel)
                 await stack.enter_async_context(tunnel.expose(migration, channel, path))
             call = self._session.run(partial(self._migrate, server_id), self._pool)
             transfer = self._transfers[server_id] = asyncio.ensure_future(call)
+            await self._hand_over_early(server_id, migration, status_file, transfer)
             await asyncio.shield(transfer)
+
+    async def _hand_over_early(
+        self,
+        server_id: str,
+        migration: Migration,
+        status_file: Path,
+        transfer: asyncio.Future[None],
+    ) -> None:
+        """Hand the guest over as soon as libvirt has committed to ending the local copy.
+
+        The migration call returns only after QEMU has exited, which takes seconds for a large
+        guest. If the status file's format changes, the hand-over just waits for that.
+        """
+        while not (await asyncio.wait([transfer], timeout=CONFIRM_POLL_S))[0]:
+            if CONFIRMED.search(last_bytes([str(status_file)], FILE_BYTES_MAX)):
+                with contextlib.suppress(RingstackError, OSError):  # The caller tries again.
+                    await self.hand_over(server_id, migration)
+                return
 
     def _migrate(self, server_id: str) -> None:
         """Run the migration on a separate connection, because the call lasts until its end."""
@@ -151,7 +178,9 @@ class LibvirtMigrator:
         return list(domain.state()) == migrated
 
     async def hand_over(self, server_id: str, migration: Migration) -> None:
-        await self._send_file(migration, HAND_OVER, self._console_log(server_id))
+        if migration.id not in self._handed_over:
+            await self._send_file(migration, HAND_OVER, self._console_log(server_id))
+            self._handed_over.append(migration.id)
 
     # -- Target -----------------------------------------------------------------------------------
 
