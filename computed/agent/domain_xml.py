@@ -23,6 +23,9 @@ MACHINE_TYPES = frozenset({"pc", "q35"})
 SOCKET_NAME_CHARS = 12  # Characters of the server ID used in socket names.
 PCIE_ROOT_PORTS = 28  # PCIe root ports on q35, as many as fit next to the built-in devices.
 KIB_PER_MIB = 1024
+QEMU_NAMESPACE = "http://libvirt.org/schemas/domain/qemu/1.0"
+UNALIGNED_MEMORY = "unaligned-ram"  # The ID of a QEMU memory backend.
+UNALIGNED_KIB = 8
 UEFI = "uefi"
 NVRAM_SUFFIX = ".nvram"  # Suffix of the file that holds a guest's UEFI variables.
 GUEST_AGENT_CHANNEL = "org.qemu.guest_agent.0"  # The standard channel name of the QEMU guest agent.
@@ -52,6 +55,7 @@ class HostSettings(NamedTuple):
     directory: str  # Directory for sockets, logs and config drives.
     machine: str = "pc"
     uefi: Firmware = OVMF
+    is_clustered: bool = False  # Guests may be live-migrated.
 
 
 class Devices(NamedTuple):
@@ -116,7 +120,31 @@ def domain_xml(domain: Domain, host_settings: HostSettings) -> str:
     ):
         _add_text(root, name, action)
     _add_devices(etree.SubElement(root, "devices"), domain, host_settings)
+    if host_settings.is_clustered and host_settings.virt_type == "qemu":
+        root.append(_unaligned_memory(domain))
     return serialize_xml(root)
+
+
+def _unaligned_memory(domain: Domain) -> etree._Element:
+    """Return the QEMU options that make live migration safe under software emulation.
+
+    If the size of the memory is a multiple of 256 KiB, QEMU before 9.0 misses some writes of an
+    emulated CPU during a migration, which corrupts the guest. libvirt rounds every size to 1 MiB.
+    """
+    size = f"{domain.memory_mb * KIB_PER_MIB + UNALIGNED_KIB}k"
+    element = etree.Element(f"{{{QEMU_NAMESPACE}}}commandline", nsmap={"qemu": QEMU_NAMESPACE})
+    for argument in (
+        *("-object", f"memory-backend-ram,id={UNALIGNED_MEMORY},size={size}"),
+        *("-machine", f"memory-backend={UNALIGNED_MEMORY}", "-m", size),
+    ):
+        etree.SubElement(element, f"{{{QEMU_NAMESPACE}}}arg", value=argument)
+    return element
+
+
+def can_run_while_copied(xml: str) -> bool:
+    """Return False for an emulated guest that lacks the options of `_unaligned_memory`."""
+    root = parse_xml(xml)
+    return root.get("type") != "qemu" or root.find(f"{{{QEMU_NAMESPACE}}}commandline") is not None
 
 
 def machine_type_of(domain: Domain, host_settings: HostSettings) -> str:

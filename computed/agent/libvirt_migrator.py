@@ -19,7 +19,12 @@ from pathlib import Path
 from typing import Any
 
 from computed.agent import libvirt_loader, migration_filter
-from computed.agent.domain_xml import config_drive_path, serial_log, with_current_paths
+from computed.agent.domain_xml import (
+    can_run_while_copied,
+    config_drive_path,
+    serial_log,
+    with_current_paths,
+)
 from computed.agent.guest_files import guest_file_paths, last_bytes
 from computed.agent.libvirt_session import LibvirtSession, enable_reconnect
 from computed.agent.libvirtd import Libvirtd, rotated_logs
@@ -121,6 +126,8 @@ class LibvirtMigrator:
         connection = self._libvirt.open(self._session.uri)
         try:
             domain = connection.lookupByUUIDString(server_id)
+            if not can_run_while_copied(domain.XMLDesc()):
+                domain.suspend()
             domain.migrateSetMaxDowntime(DOWNTIME_MS)
             domain.migrateToURI3(
                 f"qemu+unix:///system?socket=/run/libvirt/{_socket_name(server_id, CONTROL)}",

@@ -98,7 +98,9 @@ async def serve(data: Path) -> None:
     virt_type, _ = await asyncio.gather(
         acceleration.detect_accelerator(), libvirtd.start(host_uuid)
     )
-    host_settings = HostSettings(virt_type, str(paths.guest_dir))
+    host_settings = HostSettings(
+        virt_type, str(paths.guest_dir), is_clustered=bool(config.cluster_listen)
+    )
     trust = Trust(installation.identity)
     member = trust.membership().member(config.node) if config.cluster_listen else None
     capacity = capacity_of(paths, virt_type, migration_address_at(member.address) if member else "")

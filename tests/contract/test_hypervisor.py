@@ -61,7 +61,9 @@ async def fake_hypervisor(root: Path) -> AsyncIterator[Hypervisor]:
 
 
 @asynccontextmanager
-async def libvirt_hypervisor(root: Path) -> AsyncIterator[Hypervisor]:
+async def libvirt_hypervisor(
+    root: Path, *, is_clustered: bool = False
+) -> AsyncIterator[Hypervisor]:
     """Run a private libvirtd in a network namespace with one tap device."""
     with tool_install.install_lock():
         compute_prerequisites.install()
@@ -74,7 +76,10 @@ async def libvirt_hypervisor(root: Path) -> AsyncIterator[Hypervisor]:
     (root / "m").mkdir()
     await daemon.start(str(uuid.uuid4()))
     hypervisor = LibvirtHypervisor(
-        RealEnv(), daemon.uri, HostSettings("qemu", str(root / "m")), CAPACITY
+        RealEnv(),
+        daemon.uri,
+        HostSettings("qemu", str(root / "m"), is_clustered=is_clustered),
+        CAPACITY,
     )
     try:
         yield hypervisor

@@ -68,7 +68,10 @@ async def libvirt_hosts(root: Path) -> AsyncIterator[Hosts]:
         address = f"127.0.0.1:{probe.getsockname()[1]}"
     alpha = create_primary(root / "a")
     nodes = alpha, add_node(alpha, root / "b", "beta")
-    async with libvirt_hypervisor(root / "a") as source, libvirt_hypervisor(root / "b") as target:
+    async with (
+        libvirt_hypervisor(root / "a", is_clustered=True) as source,
+        libvirt_hypervisor(root / "b", is_clustered=True) as target,
+    ):
         for hypervisor, node in zip((source, target), nodes, strict=True):
             assert isinstance(hypervisor, LibvirtHypervisor)
             tunnel = Tunnel(Trust(node.identity), address)

@@ -93,7 +93,14 @@ class TwoNodeLab:
 
     def ssh(self, address: str, command: str) -> str:
         """Run a command in a guest and return its output, which is empty if SSH fails."""
-        key = ("-i", str(self.root / "key"), "-o", "ConnectTimeout=3")
+        key = (
+            "-i",
+            str(self.root / "key"),
+            "-o",
+            "ConnectTimeout=3",
+            "-o",
+            "ServerAliveInterval=20",
+        )
         done = self.alpha.run("ssh", *SSH, *key, f"root@{address}", command, check=False)
         return done.stdout.strip()
 

@@ -100,9 +100,9 @@ class Guest:
     def check_disk(self) -> None:
         """Assert that the guest has not rebooted, and has read back every block that it wrote."""
         first = int(until(lambda: self.ssh("cat /run/rounds"), "the writer"))
-        wait = f"while [ $(cat /run/rounds) -lt {first + 17} ]; do sleep 0.5; done"
+        wait = f"timeout 60 sh -c 'until [ $(cat /run/rounds) -gt {first + 16} ]; do sleep 1; done'"
         show = "cat /proc/sys/kernel/random/boot_id /run/mismatches; dmesg | grep 'I/O error'"
-        assert self.ssh(f"{wait}; {show}") == self.boot_id
+        assert self.ssh(f"{wait} || ps; {show}") == self.boot_id
 
     @property
     def host(self) -> str:
