@@ -42,6 +42,15 @@ def _reason(error: Exception) -> str:
     return error.message if isinstance(error, RingstackError) else describe(error)
 
 
+async def _uninterrupted(operation: Awaitable[T]) -> T:
+    """Delay a cancellation until an operation has ended, because libvirt would continue it."""
+    task = asyncio.ensure_future(operation)
+    try:
+        return await asyncio.shield(task)
+    finally:
+        await asyncio.gather(task, return_exceptions=True)
+
+
 class _Participant:
     """The state that both sides of a migration need. `desired` is the latest desired state."""
 
@@ -210,10 +219,7 @@ class _Target(_Participant):
         if self._is_decided():
             return
         if self.migration.phase == protocol.PREPARING:
-            await self._hypervisor.destroy(self._server_id)  # A leftover of an earlier move.
-            if self.nvram is not None and self._domain.firmware:
-                await self.nvram.download(self._server_id)
-            await self._hypervisor.define(self._domain)
+            await _uninterrupted(self._define())
         elif (await self._guest()).power == RUNNING:
             self._set_state(protocol.RESUMED)
             return
@@ -227,6 +233,12 @@ class _Target(_Participant):
                 if self.desired.power == RUNNING:
                     self._set_state(protocol.RESUMED)
 
+    async def _define(self) -> None:
+        await self._hypervisor.destroy(self._server_id)  # A leftover of an earlier move.
+        if self.nvram is not None and self._domain.firmware:
+            await self.nvram.download(self._server_id)
+        await self._hypervisor.define(self._domain)
+
     async def _activate(self) -> None:
         await self._migrator.activate(self._server_id, resume=self.desired.power == RUNNING)
         self._is_activated = True
@@ -237,7 +249,7 @@ class _Target(_Participant):
         if power == RUNNING:
             return protocol.RESUMED
         if power == PAUSED:
-            await self._hypervisor.stop(self._server_id)
+            await _uninterrupted(self._hypervisor.stop(self._server_id))
         return protocol.REFUSED
 
 

@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from sim.plane import evacuation_scenarios, scenarios
+from sim.plane import evacuation_scenarios, migration_scenarios, scenarios
 
-STORIES = {**scenarios.STORIES, **evacuation_scenarios.STORIES}
+STORIES = {**scenarios.STORIES, **evacuation_scenarios.STORIES, **migration_scenarios.STORIES}

@@ -23,6 +23,7 @@ from tests.support.running_cloud import RunningCloud
 pytestmark = pytest.mark.long
 DEFAULT_SUBSET = (
     r"^tempest\.api\.compute\.(flavors|keypairs|limits|admin\.test_flavors|admin\.test_aggregates"
+    r"|admin\.test_live_migration"
     r"|admin\.test_quotas|servers\.test_create_server|servers\.test_server_metadata"
     r"|servers\.test_server_tags|servers\.test_list_server_filters"
     r"|volumes\.test_attach_volume\.AttachVolumeTestJSON)"
@@ -120,7 +121,9 @@ def configuration(cloud: RunningCloud, workspace: Path) -> str:
         compute_feature_enabled={
             "resize": True,
             "cold_migration": True,
-            "live_migration": False,
+            "live_migration": True,
+            "live_migrate_back_and_forth": True,
+            "volume_backed_live_migration": True,
             "personality": True,
         },
         network={

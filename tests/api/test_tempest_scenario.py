@@ -66,7 +66,7 @@ def configuration(machines: TwoNodeLab, workspace: Path) -> str:
         compute_feature_enabled={
             "resize": True,
             "cold_migration": True,
-            "live_migration": False,
+            "live_migration": True,
             "attach_encrypted_volume": True,
             "volume_multiattach": True,
         },

@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from sim.plane import evacuation_scenarios, scenarios
+from sim.plane import evacuation_scenarios, migration_scenarios, scenarios
 from sim.plane.mutants import MUTANTS
 from sim.plane.run import Outcome, Scenario
 
@@ -77,6 +77,12 @@ def test_servers_are_evacuated_exactly_once(nodes: int) -> None:
     finally:
         runner.close()
     assert not any(violations.values()), violations
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("story", sorted(migration_scenarios.STORIES))
+def test_live_migration_leaves_one_running_copy(run: Run, story: str) -> None:
+    assert not run(Scenario(0, story)).wrong
 
 
 @pytest.mark.parametrize("seed", range(QUICK_SEEDS))

@@ -63,7 +63,9 @@ TARGETS = {
         workers=2,
     ),
     "sim-plane-one": Target(
-        "Control plane simulation with one API process", "sim/test_plane.py::*-1]", workers=2
+        "Control plane simulation with one API process",
+        "sim/test_plane.py::*-1] sim/test_plane.py::test_live_migration",
+        workers=2,
     ),
     "sim-plane-two": Target(
         "Control plane simulation with two API processes", "sim/test_plane.py::*-2]", workers=2
@@ -99,6 +101,10 @@ TARGETS = {
     ),
     "guests-evacuation": Target(
         "Real guests: automatic evacuation, stale hosts, `node drain`", "system/test_evacuation.py"
+    ),
+    "guests-migration": Target(
+        "Real guests: live migration, with killed daemons and lost hosts",
+        "contract/test_migrator.py system/test_live_migration.py",
     ),
     "guests-debian": Target(
         "Real guests: Debian with cloud-init and the metadata service",

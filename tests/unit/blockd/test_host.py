@@ -109,6 +109,38 @@ def test_failed_open_leaves_no_export(tmp_path: Path) -> None:
     on_node(tmp_path, work)
 
 
+def test_writer_replaces_the_relay_of_a_live_migration(tmp_path: Path) -> None:
+    """The socket keeps its path, and late or repeated calls change nothing."""
+
+    async def work(source: Node) -> None:
+        target = Node(tmp_path / "target", source.volumes)
+        target.host = ExportManager(
+            source.volumes, target.server, target.root / "exports.json", node="n2", key=b"key"
+        )
+        target.root.mkdir(exist_ok=True)
+        port = await source.server.listen("127.0.0.1", 0, tls_settings(None))
+        await source.host.open(OpenCall("a", "v"))
+        await target.host.relay(RelayCall("a", "127.0.0.1", port))
+        relayed = await target.client("a")
+        with pytest.raises(Unavailable):
+            await target.host.open(OpenCall("a", "v", after="an earlier writer"))
+        for node in (source, target):
+            await node.host.close_unused("a")
+        await relayed.write(0, b"hello")
+
+        await target.host.open(
+            OpenCall("a", "v", after=(await source.volumes.describe("v")).writer)
+        )
+        assert await relayed.gone()
+        for node in (source, target):
+            await node.host.close_unused("a")
+        assert await (await target.client("a")).read(0, 5) == b"hello"
+        assert source.host.rows() == ()
+        await target.host.stop()
+
+    on_node(tmp_path, work)
+
+
 def test_export_is_dropped_when_volume_is_attached_elsewhere(tmp_path: Path) -> None:
     """Its clients are disconnected, but other volumes and snapshot views remain."""
 
