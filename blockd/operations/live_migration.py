@@ -138,7 +138,7 @@ class AttachmentMigration:
     async def _release(self, node: str, row: AttachmentRow) -> None:
         """Close a node's fenced export or unused relay, unless the node is unreachable.
 
-        A daemon also closes a fenced export by itself, and an unused relay is only a local socket.
+        A daemon closes a fenced export at its next check, and an unused relay is only a socket.
         """
         try:
             async with asyncio.timeout(RELEASE_TIMEOUT_S):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from typing import cast
 
 from computed import migration_protocol as protocol
 from computed.db import live_migrations, migration_records, servers
@@ -17,6 +18,7 @@ from computed.migration_protocol import Decision, Facts
 from computed.service import Service
 from computed.tables.host import MigrationRow, sent_state
 from computed.tables.job import JobRow
+from computed.tables.server_json import DiskConnection
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from core.jobs.worker import Reschedule
 from core.sql import rows
@@ -185,7 +187,7 @@ class LiveMigrationJob(ServerJob):
             info = await volumes.complete(db, attachment_id, export)
             for disk in await steps.connected_disks(db, self.server_id):
                 if disk["attachment_id"] == attachment_id:
-                    connection = {**(disk["connection"] or {}), **info}
+                    connection = cast("DiskConnection", {**(disk["connection"] or {}), **info})
                     await rows.update(db, servers.DISKS, disk["id"], {"connection": connection})
 
     async def _complete(self, db: Connection) -> None:

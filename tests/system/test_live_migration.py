@@ -78,17 +78,19 @@ class Guest:
         body = {"floating_network_id": id_of(f"{NETWORK}/networks", "public"), "port_id": port}
         floating_ip = api("POST", f"{NETWORK}/floatingips", {"floatingip": body})["floatingip"]
         self.address = floating_ip["floating_ip_address"]
-        until(lambda: self.ssh("hostname") == "moving", "the guest's boot", 180)
+        assert self.ssh("hostname") == "moving"
         api(
             "POST", f"{self.path}/os-volume_attachments", {"volumeAttachment": {"volumeId": volume}}
         )
-        until(lambda: self.ssh("ls /dev/vdb"), "the volume")
-        self.ssh(f"cat >/run/writer <<'EOF'{WRITER}EOF\nsetsid sh /run/writer >/dev/null 2>&1 &")
+        self.ssh("ls /dev/vdb")
+        start = "if mkdir /run/once; then setsid sh /run/writer >/dev/null 2>&1 & fi; echo started"
+        self.ssh(f"[ -e /run/once ] || cat >/run/writer <<'EOF'{WRITER}EOF\n{start}")
         self.boot_id = self.ssh("cat /proc/sys/kernel/random/boot_id")
         self.check_disk()
 
     def ssh(self, command: str) -> str:
-        return self.lab.ssh(self.address, command)
+        """Run a command in the guest, retrying until it prints something."""
+        return str(until(lambda: self.lab.ssh(self.address, command), command, 180))
 
     def wait_for_hosts(self) -> None:
         def states() -> list[str]:
@@ -99,7 +101,7 @@ class Guest:
 
     def check_disk(self) -> None:
         """Assert that the guest has not rebooted, and has read back every block that it wrote."""
-        first = int(until(lambda: self.ssh("cat /run/rounds"), "the writer"))
+        first = int(self.ssh("cat /run/rounds"))
         wait = f"timeout 60 sh -c 'until [ $(cat /run/rounds) -gt {first + 16} ]; do sleep 1; done'"
         show = "cat /proc/sys/kernel/random/boot_id /run/mismatches; dmesg | grep 'I/O error'"
         assert self.ssh(f"{wait} || ps; {show}") == self.boot_id
@@ -199,12 +201,12 @@ def guest(shared_guest: Guest) -> Iterator[Guest]:
     """Yield the guest, and assert that it never runs on both nodes."""
     alpha, beta, overlaps = *shared_guest.nodes.values(), list[float]()
 
-    def look() -> None:
+    def check_once() -> None:
         if all(map(shared_guest.is_running_on, (alpha, beta, alpha))):
             overlaps.append(time.monotonic())
         time.sleep(0.1)
 
-    with repeating(look):
+    with repeating(check_once):
         yield shared_guest
     assert overlaps == []
 
@@ -285,7 +287,7 @@ def test_target_loses_power_and_the_guest_needs_no_former_host(guest: Guest) -> 
     lookups = (
         "nslookup moving >/dev/null && wget -qO- -T 3 169.254.169.254/latest/meta-data/hostname"
     )
-    assert until(lambda: guest.ssh(lookups), "DNS and metadata").startswith("moving")
+    assert guest.ssh(lookups).startswith("moving")
     guest.lab.network.plug(1)
     guest.lab.beta.command("up", "--detach")
     guest.wait_for_hosts()
@@ -300,4 +302,4 @@ def test_source_loses_power_and_the_server_is_evacuated(guest: Guest) -> None:
     assert (guest.wait_for_end(), guest.host) == ("error", "beta")
     guest.lab.api("POST", f"{guest.path}/action", {"evacuate": {}})
     until(lambda: guest.lab.shown(guest.id) == ("ACTIVE", "alpha"), "the evacuation", 180)
-    assert until(lambda: guest.ssh("cat /root/word"), "the second boot", 180) == "kept"
+    assert guest.ssh("cat /root/word") == "kept"

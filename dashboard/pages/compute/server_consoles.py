@@ -58,7 +58,7 @@ async def serial(context: PageRequest) -> Response:
     """Render a serial console that starts with the end of the console log."""
     server = await servers.get_server(context)
     console_url = text = ""
-    if server["status"] in {"ACTIVE", "VERIFY_RESIZE"}:
+    if server["status"] in {"ACTIVE", "MIGRATING", "VERIFY_RESIZE"}:
         console_url, text = await asyncio.gather(
             _console_url(context, "serial", "serial"), _log_tail(context, SERIAL_LINES)
         )

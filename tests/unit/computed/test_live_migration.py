@@ -69,8 +69,8 @@ def test_server_moves_there_and_back_without_a_reboot(site: ComputeHarness) -> N
 
 def test_progress_abort_and_force_complete(lab: MigrationSite) -> None:
     site, path = lab.site, lab.start_endless()
-    [shown] = site.admin("GET", f"{lab.path}/migrations").body["migrations"]
-    assert (shown["status"], shown["memory_remaining_bytes"]) == ("running", 256 << 20)
+    [entry] = site.admin("GET", f"{lab.path}/migrations").body["migrations"]
+    assert (entry["status"], entry["memory_remaining_bytes"]) == ("running", 256 << 20)
     assert site.show(lab.server_id)["progress"] == 50
     assert lab.record()["links"][0]["href"].endswith(path)
     assert site.call("DELETE", path).status in {403, 404}
