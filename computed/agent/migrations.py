@@ -244,12 +244,16 @@ class _Target(_Participant):
         self._is_activated = True
 
     async def _refuse(self) -> str:
-        """Power off a copy that has not run, so that no delayed call can resume it."""
+        """Remove a copy that has not run, so that no delayed call can resume it.
+
+        The service may still switch on a late report of the source. The agent then starts the
+        missing guest, whereas it would leave a stopped guest off.
+        """
         power = (await self._guest()).power
         if power == RUNNING:
             return protocol.RESUMED
         if power == PAUSED:
-            await _uninterrupted(self._hypervisor.stop(self._server_id))
+            await _uninterrupted(self._hypervisor.destroy(self._server_id))
         return protocol.REFUSED
 
 

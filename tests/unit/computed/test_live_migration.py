@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -9,8 +10,10 @@ import pytest
 from msgspec.structs import replace
 
 from blockd.db import attachments
+from computed import migration_protocol as protocol
 from computed.agent import migrations
 from computed.contract import CRASHED, PAUSED
+from computed.db import live_migrations, migration_records
 from core.errors import Unavailable
 from networkd.db import ports
 from tests.support.compute_harness import PROJECTS, ComputeHarness
@@ -184,6 +187,29 @@ def test_source_keeps_its_dhcp_port_while_a_lease_may_name_it(small: ComputeHarn
 
 
 @long
+def test_port_that_leaves_its_server_loses_its_second_binding(lab: MigrationSite) -> None:
+    site = lab.site
+    lab.start_endless()
+    [port] = [row for row in site.networks.rows(ports.TABLE) if row["migrating_to"]]
+    body = {"port": {"device_id": ""}}
+    assert site.admin("PUT", f"/ports/{port['id']}", body, prefix="/network/v2.0").status == 200
+    assert not any(row["migrating_to"] for row in site.networks.rows(ports.TABLE))
+
+
+@long
+def test_queued_migration_holds_no_worker_slot(
+    lab: MigrationSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("computed.jobs.live_migration.CONCURRENT_PER_SOURCE", 0)
+    lab.start()
+    lab.site.run(asyncio.wait_for(lab.site.worker.run_until_idle(), 2))
+    assert lab.record()["status"] == "queued"
+    monkeypatch.setattr("computed.jobs.live_migration.CONCURRENT_PER_SOURCE", 1)
+    lab.site.env.advance(1)
+    lab.check_only_on(lab.record()["dest_compute"])
+
+
+@long
 def test_deletion_removes_the_guest_from_both_hosts(lab: MigrationSite) -> None:
     site = lab.site
     lab.start_endless()
@@ -257,6 +283,35 @@ def test_agent_restarts_at_a_step(lab: MigrationSite, step: str) -> None:
     lab.run_until(lambda: step in steps_seen)
     lab.site.restart_agent("host1" if step in SOURCE_STEPS else "host2")
     lab.check_only_on("host1" if step == "received" else "host2")
+
+
+@long
+def test_guest_restarts_if_the_switch_overtakes_a_refusal(lab: MigrationSite) -> None:
+    site, target = lab.site, lab.site.fakes["host2"]
+    steps_seen = fail_at(lab, "hand over", AgentKilled())
+    lab.start(host="host2")
+    lab.run_until(lambda: "hand over" in steps_seen)
+    site.restart_agent("host1")
+
+    async def order_refusal() -> None:
+        async with site.database.write() as db:
+            [row] = await live_migrations.list_on_host(db, "host2")
+            await live_migrations.update(db, site.service, row, abort=True, refuse=True)
+
+    def run_agent(host: str, state: str) -> None:
+        def has_reported() -> bool:
+            [row] = site.volumes.rows(migration_records.TABLE)
+            return state in row["live"].values()
+
+        task = site.loop.create_task(site.agents[host].run_forever())
+        site.wait_for(has_reported)
+        site.run(site._stop([task]))
+
+    assert target.machines[lab.server_id].power == PAUSED
+    site.run(order_refusal())
+    run_agent("host2", protocol.REFUSED)
+    run_agent("host1", protocol.SENT)
+    lab.check_only_on("host2")
 
 
 @long
