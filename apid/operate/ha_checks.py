@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Iterator
 
 from apid.operate.health_checks import Finding
+from apid.operate.ring_facts import node_loss_warnings
 from core.env import Env
 from core.errors import RingstackError
 from core.installation import Installation
@@ -15,6 +16,7 @@ from noded.cluster_state import state_rows, transactions
 from noded.cluster_state.lease import Lease
 from noded.database_cluster.health import query_health
 from noded.database_cluster.verdict import Health
+from ring.store import RingStore
 
 DATABASE_TIMEOUT_S = 5.0
 FREE_RATIO_MIN = 0.15  # As in the alert RingstackDatabaseSpaceLow.
@@ -23,7 +25,7 @@ NAME = "high availability"
 
 
 async def check_high_availability(env: Env, installation: Installation) -> list[Finding]:
-    """Check the managed database cluster and the lease, as far as the cloud has them."""
+    """Check the database cluster, the ring and the lease, if the cloud is highly available."""
     try:
         health, lease_findings = await asyncio.gather(
             query_health(env, installation), _check_lease(installation)
@@ -31,7 +33,11 @@ async def check_high_availability(env: Env, installation: Installation) -> list[
     except RingstackError as error:
         return [Finding(NAME, False, error.message)]
     findings = [] if health is None else list(database_findings(health))
-    if health is not None and not Trust(installation.identity).membership().controllers:
+    if Trust(installation.identity).membership().controllers:
+        epoch = RingStore(installation.ring).current()
+        warnings = await asyncio.to_thread(node_loss_warnings, epoch)
+        findings += [Finding(NAME, True, warning, note=True) for warning in warnings]
+    elif health is not None:
         findings.append(Finding(NAME, False, "`ringstack ha enable` has not finished: repeat it"))
     return findings + lease_findings
 
@@ -41,7 +47,10 @@ def database_findings(health: Health) -> Iterator[Finding]:
     for problem in health.problems:
         yield Finding(NAME, False, f"{problem}; see `ringstack ha status`")
     if not health.problems:
-        text = f"any one node may fail; the PostgreSQL primary is on node {health.database_primary}"
+        text = (
+            "any one node may fail without stopping the database; the PostgreSQL primary is on "
+            f"node {health.database_primary}"
+        )
         yield Finding(NAME, True, text)
     for report in health.controllers:
         is_full = report.free_bytes < FREE_BYTES_MIN

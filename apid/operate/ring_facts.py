@@ -53,10 +53,24 @@ def critical_nodes(epoch: Epoch | None) -> list[str]:
     nodes = sorted({device.node for device in epoch.devices if device.weight}) if epoch else []
     if epoch is None or len(nodes) != 2:
         return []
-    device_ids = {
-        name: {device.id for device in epoch.devices if device.node == name} for name in nodes
-    }
-    return [name for name in nodes if epoch.count_without_majority(device_ids[name])]
+    return [name for name in essential_nodes(epoch) if name in nodes]
+
+
+def essential_nodes(epoch: Epoch) -> list[str]:
+    """Return the nodes without which some partition of the ring has no majority."""
+    device_ids: dict[str, set[int]] = {}
+    for device in epoch.devices:
+        device_ids.setdefault(device.node, set()).add(device.id)
+    return sorted(node for node, ids in device_ids.items() if epoch.count_without_majority(ids))
+
+
+def node_loss_warnings(epoch: Epoch | None) -> list[str]:
+    """Return a warning for each node whose failure would stop a part of the storage."""
+    return [
+        f"storage does not survive the loss of node {node}: spread the data over three nodes with "
+        "`ringstack ring plan` and `ring apply`"
+        for node in (essential_nodes(epoch) if epoch else ())
+    ]
 
 
 def partition_counts(epoch: Epoch | None) -> PartitionCounts:

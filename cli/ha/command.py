@@ -88,8 +88,8 @@ def enable(data: Path, controllers: str, *, install: bool) -> None:
 
 
 def _print_next_steps(installation: Installation) -> None:
+    from apid.operate.ring_facts import node_loss_warnings
     from cli.cloud.floating_ips import floating_ip_warnings
-    from cli.ha.requirements import essential_storage_nodes
     from ring.store import RingStore
 
     try:
@@ -97,12 +97,8 @@ def _print_next_steps(installation: Installation) -> None:
     except RingstackError as error:
         warnings = [f"the check failed ({error.message}): run `ringstack doctor`"]
     click.echo("Every node now serves the APIs. Next steps:")
-    if epoch := RingStore(installation.ring).current():
-        for node in essential_storage_nodes(epoch):
-            click.echo(
-                f"  - Storage does not survive the loss of node {node}: spread the data over three "
-                "nodes with `ringstack ring plan` and `ring apply`."
-            )
+    for warning in node_loss_warnings(RingStore(installation.ring).current()):
+        click.echo(f"  - Warning: {warning}.")
     click.echo("  - Check the cluster with `ringstack ha status`.")
     click.echo("  - Give clients one address that survives a node: see `ringstack ha keepalived`.")
     click.echo("  - Create a backup with `ringstack backup create`.")

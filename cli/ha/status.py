@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from apid.operate.ring_facts import node_loss_warnings
 from core.errors import RingstackError
 from core.installation import Installation
 from core.real import RealEnv
@@ -18,6 +19,7 @@ from noded.database_cluster.messages import EXTERNAL, MANAGED, NodeReport
 from noded.database_cluster.node_client import NodeClient
 from noded.database_cluster.record import is_managed
 from noded.database_cluster.verdict import DEGRADED, HEALTHY, UNAVAILABLE
+from ring.store import RingStore
 
 DISABLED = "disabled"
 EXIT_STATUS = {HEALTHY: 0, DEGRADED: 1, UNAVAILABLE: 2, DISABLED: 3}
@@ -31,6 +33,7 @@ async def query_status(installation: Installation) -> Status:
     status: Status = {
         "verdict": DISABLED,
         "problems": [],
+        "warnings": [],
         "primary_node": membership.keeper if membership else config.node,
         "database": MANAGED if is_managed(config.database) else EXTERNAL,
         "database_primary": "",
@@ -40,6 +43,8 @@ async def query_status(installation: Installation) -> Status:
         status["database"] = "sqlite"
     if membership is None:
         return status
+    if membership.controllers:
+        status["warnings"] = node_loss_warnings(RingStore(installation.ring).current())
     if health := await query_health(RealEnv(), installation):
         status |= {
             "verdict": health.verdict,
@@ -110,7 +115,7 @@ def format_status(status: Status) -> str:
         f"{row[0]:<{width}}  {row[1]:<25}  {row[2]:<8}  {row[3]:<10}  {row[4]}" for row in rows
     ]
     verdict = {
-        HEALTHY: "any one node may fail",
+        HEALTHY: "the database is redundant" if status["warnings"] else "any one node may fail",
         DEGRADED: "the APIs work, but may not survive another failure",
         UNAVAILABLE: "the APIs cannot store changes",
         DISABLED: "the control plane depends on the primary node",
@@ -118,4 +123,6 @@ def format_status(status: Status) -> str:
     if status["database"] == EXTERNAL:
         lines.append("The database is external; its own failover is not checked.")
     lines.append(f"{status['verdict']}: {verdict}")
-    return "\n".join([*lines, *(f"  - {problem}" for problem in status["problems"])])
+    lines += [f"  - {problem}" for problem in status["problems"]]
+    lines += [f"warning: {warning}" for warning in status["warnings"]]
+    return "\n".join(lines)
