@@ -51,7 +51,14 @@ class Replacement:
         cluster = None if record is None else record.cluster
         click.echo(f"Checking node {self._new} and the remaining controllers")
         report = await self._check(cluster, install=install)
+        is_complete = self._is_listed and requirements.is_replacement_complete(
+            self._old, self._new, report.seat
+        )
         with resumable(f"replace {self._old} {self._new}"):
+            if is_complete:
+                click.echo(f"Node {self._new} is already a controller, and {self._old} is not")
+                await self._vacate_old()
+                return
             if cluster is None:
                 await self._set_controllers()
                 return

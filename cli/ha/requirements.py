@@ -7,10 +7,9 @@ from typing import NamedTuple
 
 from core.errors import Refused
 from core.rpc.membership import Membership
-from noded.database_cluster.layout import CONTROLLER_COUNT, SHARED_FORMAT
+from noded.database_cluster.layout import CONTROLLER_COUNT, SHARED_FORMAT, Seat
 from noded.database_cluster.messages import NodeReport
 from noded.database_cluster.verdict import Health
-from ring.epoch import Epoch
 
 CLOCK_SKEW_S_MAX = 2.0
 SPARE_BYTES = 2 << 30  # For the WAL, which a standby that is down retains, and for etcd.
@@ -110,14 +109,6 @@ def service_problems(reports: Mapping[str, NodeReport], primary: str) -> list[st
     ]
 
 
-def essential_storage_nodes(epoch: Epoch) -> list[str]:
-    """Return the nodes without which some partition of the ring has no majority."""
-    device_ids: dict[str, set[int]] = {}
-    for device in epoch.devices:
-        device_ids.setdefault(device.node, set()).add(device.id)
-    return sorted(node for node, ids in device_ids.items() if epoch.count_without_majority(ids))
-
-
 def common_version(reports: Mapping[str, NodeReport]) -> int:
     """Return the newest major version of PostgreSQL on all these nodes, or raise Refused."""
     if common := set.intersection(*(set(each.postgresql_versions) for each in reports.values())):
@@ -149,6 +140,23 @@ def replaced_controllers(membership: Membership, old: str, new: str) -> tuple[st
         text = f"node {old} is not a controller: the controllers are {', '.join(controllers)}"
         raise Refused("NotController", text)
     return tuple(new if name == old else name for name in controllers)
+
+
+def is_replacement_complete(old: str, new: str, seat: Seat | None) -> bool:
+    """Return True if NEW, which is already a controller and has this seat, needs no further step.
+
+    Raises:
+        Refused: NEW has never replaced a controller, so the arguments are probably swapped.
+    """
+    if old == new or seat is None:
+        return False
+    if seat.is_founder:
+        raise Refused(
+            "NotController",
+            f"node {old} is not a controller, and node {new} already is one: to replace {new}, "
+            f"run `ringstack ha replace {new} {old}`",
+        )
+    return seat.is_established
 
 
 def check_survivors(health: Health, survivors: Collection[str]) -> None:

@@ -13,19 +13,21 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
+from apid.operate.ring_facts import node_loss_warnings
 from cli.cloud.desired_config import desired_config
 from cli.cluster.readdress import check_cluster_change
 from cli.database_snapshot import copy_table
 from cli.ha import requirements
 from cli.ha.requirements import Inspection
 from cli.ha.sqlite_move import write_snapshot
+from cli.ha.status import format_status
 from cli.main import main
 from cli.settings.desired import DesiredSettings
 from core.errors import Conflict, Refused
 from core.installation import Installation
 from core.rpc.membership import Member, Membership
 from noded.database_cluster import steps
-from noded.database_cluster.layout import Cluster, Record
+from noded.database_cluster.layout import Cluster, Record, Seat
 from noded.database_cluster.messages import NodeReport
 from noded.database_cluster.record import managed_url, write_record
 from ring.store import RingStore
@@ -112,8 +114,25 @@ def test_replacement_is_new_resumed_or_refused(old: str, new: str, result: str) 
 
 def test_ring_on_one_node_is_reported(tmp_path: Path) -> None:
     epoch = RingStore(create_primary(tmp_path / "alpha").ring).current()
-    assert requirements.essential_storage_nodes(epoch) == ["alpha"]
-    assert not requirements.essential_storage_nodes(ring_of([f"unix:/{n}" for n in range(3)]))
+    (warning,) = node_loss_warnings(epoch)
+    assert "loss of node alpha" in warning
+    assert not node_loss_warnings(ring_of([f"unix:/{n}" for n in range(3)]))
+    status = {"verdict": "healthy", "problems": [], "database": "managed", "primary_node": "a"}
+    text = format_status(
+        status | {"controllers": [{"name": "a", "is_reachable": True}], "warnings": [warning]}
+    )
+    assert text.endswith(f"healthy: the database is redundant\nwarning: {warning}")
+
+
+def test_swapped_arguments_never_delete_a_working_member() -> None:
+    founder, added = Seat("1", is_founder=True), Seat("2", is_founder=False)
+    with pytest.raises(Refused, match="ha replace c d"):
+        requirements.is_replacement_complete("d", "c", founder)
+    established = msgspec.structs.replace(added, is_established=True)
+    assert requirements.is_replacement_complete("d", "c", established)
+    assert not requirements.is_replacement_complete("c", "c", established)
+    assert not requirements.is_replacement_complete("d", "c", added)
+    assert not requirements.is_replacement_complete("d", "c", None)
 
 
 def test_two_nodes_are_too_few(tmp_path: Path) -> None:
