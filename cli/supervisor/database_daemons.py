@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 
 from cli.supervisor.daemon import DaemonSpec
+from core.errors import Corrupt
 from core.installation import CONFIG, Config, Installation
 from core.rpc.mtls import MEMBERSHIP_FILE, Trust
 from noded.database_cluster.api_pause import is_paused
@@ -16,13 +17,6 @@ STOP_TIMEOUT_S = 40.0  # Allows for a switchover, or for PostgreSQL's shutdown c
 
 def database_specs(installation: Installation, config: Config) -> list[DaemonSpec]:
     """Return the specs of HAProxy, etcd and Patroni, as far as this node runs them."""
-    record = read_record(installation)
-    names = [HAPROXY] if record or is_managed(config.database) else []
-    if record and record.seat:
-        membership = Trust(installation.identity).membership()
-        # A controller that was replaced while it was down still has its seat.
-        if config.node in controllers_of(record.cluster, membership):
-            names += [ETCD, PATRONI]  # `noded.database_cluster.programs` explains this stop order.
     arguments = ("noded.database_cluster.main", "--data", str(installation.data))
     return [
         DaemonSpec(
@@ -34,8 +28,23 @@ def database_specs(installation: Installation, config: Config) -> list[DaemonSpe
             is_optional=True,
             stop_timeout_s=STOP_TIMEOUT_S,
         )
-        for position, name in enumerate(names)
+        for position, name in enumerate(_daemon_names(installation, config))
     ]
+
+
+def _daemon_names(installation: Installation, config: Config) -> list[str]:
+    """Return the daemons in their stop order, which `noded.database_cluster.programs` explains."""
+    try:
+        record = read_record(installation)
+    except (Corrupt, OSError):  # Storage must start. Each daemon reports the error and waits.
+        is_controller = config.node in Trust(installation.identity).membership().controllers
+        return [HAPROXY, ETCD, PATRONI] if is_controller else [HAPROXY]
+    if record and record.seat:
+        membership = Trust(installation.identity).membership()
+        # A controller that was replaced while it was down still has its seat.
+        if config.node in controllers_of(record.cluster, membership):
+            return [HAPROXY, ETCD, PATRONI]
+    return [HAPROXY] if record or is_managed(config.database) else []
 
 
 def settings_stamp(installation: Installation) -> list[object]:

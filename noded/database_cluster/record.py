@@ -69,7 +69,7 @@ def read_record(installation: Installation) -> Record | None:
         return msgspec.json.decode(path.read_bytes(), type=Record)
     except FileNotFoundError:
         return None
-    except msgspec.MsgspecError as error:
+    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise Corrupt("BadFile", f"{path}: {error}: restore the file from a backup") from None
 
 

@@ -227,3 +227,12 @@ def test_installation_needs_root(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     with pytest.raises(Refused, match="sudo ringstack ha install"):
         packages.install(print, is_controller=False)
+
+
+def test_damaged_record_leaves_the_other_daemons_running(tmp_path: Path) -> None:
+    alpha = create_primary(tmp_path / "alpha")
+    names = {spec.name for spec in control_plane_specs(alpha)}
+    record.ha_directory(alpha).mkdir()
+    for content in (b"{", b'{"directory": "\xff"}'):
+        record.record_path(alpha).write_bytes(content)
+        assert {spec.name for spec in control_plane_specs(alpha)} == names | {"haproxy"}
