@@ -41,6 +41,12 @@ def no_cluster_state() -> Unavailable:
     )
 
 
+def rejected_statement(error: sa.exc.DBAPIError) -> Unavailable:
+    """Return the error for an unexpected SQL failure, which must not end the node daemon."""
+    reason = str(error.orig).partition("\n")[0]  # Further lines can quote the values of a row.
+    return Unavailable("DatabaseError", f"the database rejected a statement: {reason}")
+
+
 async def run(
     database: Database, transaction: Transaction[T], *, write: bool, timeout_s: float = TIMEOUT_S
 ) -> T:
@@ -58,7 +64,7 @@ async def run(
     except sa.exc.DBAPIError as error:
         if getattr(error.orig, "sqlstate", None) == UNDEFINED_TABLE:
             raise no_cluster_state() from None
-        raise
+        raise rejected_statement(error) from error
     except (TimeoutError, Unavailable) as error:
         if isinstance(error, Full) or getattr(error, "code", "") == "NoClusterState":
             raise

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Iterator
 import sqlalchemy as sa
 
 from core.errors import Conflict, Refused, RingstackError, Unavailable, describe
-from core.installation import Installation, database_url
+from core.installation import Installation
 from core.rpc.mtls import Trust
 from core.sql.database import Database
 from noded.cluster_state.settings import items, local_copy
@@ -26,7 +26,7 @@ from noded.cluster_state.settings.state import (
     write_status,
 )
 from noded.cluster_state.settings.validation import check_file
-from noded.cluster_state.transactions import UNDEFINED_TABLE
+from noded.cluster_state.transactions import UNDEFINED_TABLE, open_database, rejected_statement
 
 log = logging.getLogger("ringstack.noded")
 
@@ -43,7 +43,7 @@ async def _time_limit() -> AsyncIterator[None]:
         raise Unavailable("NoDatabase", "the database did not respond in time") from None
     except sa.exc.DBAPIError as error:
         if getattr(error.orig, "sqlstate", None) != UNDEFINED_TABLE:
-            raise
+            raise rejected_statement(error) from error
         raise Unavailable("NoDatabase", "the database is empty: restore a backup") from None
 
 
@@ -190,7 +190,7 @@ def _is_intact(files: Files, state: State) -> bool:
 
 @contextlib.asynccontextmanager
 async def _open_database(installation: Installation) -> AsyncIterator[Database]:
-    database = Database(database_url(installation, installation.config()))
+    database = open_database(installation)
     try:
         yield database
     finally:
