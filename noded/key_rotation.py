@@ -57,7 +57,7 @@ def rotate_recovery_key(installation: Installation, *, is_shared: bool) -> Path:
     Controllers share one key (`is_shared`). Its rotation raises Unavailable without the database.
     """
     if not is_shared:
-        return recovery_key.rotate_key(installation, RealEnv().wall_us())
+        return recovery_key.rotate_key(installation, RealEnv().wall_us(), is_local=True)
     from noded.cluster_state import sealed_keys
 
     sealed_keys.synchronize(installation)

@@ -56,18 +56,22 @@ def ensure_key(installation: Installation) -> str:
     """Return the node's recovery key, and create it on first use. Raises Refused or OSError."""
     with locked(backup_directory(installation)):
         if not key_path(installation).exists():
-            _write_new_key(installation)
+            _write_new_key(installation, 0)
         return read_key(key_path(installation))
 
 
-def rotate_key(installation: Installation, now_us: int) -> Path:
-    """Replace the recovery key, and return the file that retains the previous key."""
+def rotate_key(installation: Installation, now_us: int, *, is_local: bool = False) -> Path:
+    """Replace the recovery key, and return the file that retains the previous key.
+
+    A local key has no generation, so it never replaces the key that the controllers share.
+    """
     previous_key = ensure_key(installation)
     directory = backup_directory(installation)
     retired_path = directory / f"retired-{now_us}.key"
     with locked(directory):
         write_durably(retired_path, f"{previous_key}\n".encode())
-        _write_new_key(installation)
+        previous = 0 if is_local else generation(installation)
+        _write_new_key(installation, previous and previous + 1)
     return retired_path
 
 
@@ -111,12 +115,11 @@ def stamp(installation: Installation) -> tuple[bytes, bool]:
     return path.read_bytes() if path.exists() else b"", was_shown(installation)
 
 
-def _write_new_key(installation: Installation) -> None:
+def _write_new_key(installation: Installation, number: int) -> None:
     import pyrage
 
     (backup_directory(installation) / SHOWN_FILE).unlink(missing_ok=True)
-    previous = generation(installation)
-    _write_key(installation, str(pyrage.x25519.Identity.generate()), previous and previous + 1)
+    _write_key(installation, str(pyrage.x25519.Identity.generate()), number)
 
 
 def _write_key(installation: Installation, key: str, number: int) -> None:

@@ -13,12 +13,14 @@ import pytest
 import sqlalchemy as sa
 
 from core.auth import keyring
+from core.errors import Unavailable
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.mtls import Trust
 from noded import certificate_authority, gossip, key_rotation, primary, wire
 from noded.backup import recovery_key
 from noded.cluster_state import cache, sealed_keys, staging, tables
+from noded.cluster_state.transactions import open_session
 from noded.role import Role
 from ring.store import RingStore
 from tests.unit.noded.cluster import NOW_US, add_node, create_primary
@@ -99,3 +101,17 @@ def test_restored_draft_loses_the_devices_of_a_node_that_was_removed_later(tmp_p
     staging._write_state(directory, restored)
     staging._adopt_newer(alpha, directory, cache.read_cache(alpha.data), restored)
     assert {device.node for device in RingStore(directory / "ring").draft().devices} == {"alpha"}
+
+
+def test_key_of_a_former_controller_does_not_replace_the_shared_key(
+    controller: Installation,
+) -> None:
+    shared = recovery_key.ensure_key(controller)
+    key_rotation.rotate_recovery_key(controller, is_shared=False)
+    sealed_keys.synchronize(controller)
+    assert recovery_key.ensure_key(controller) == shared
+
+
+def test_unexpected_sql_error_is_reported_as_an_outage(controller: Installation) -> None:
+    with open_session(controller) as session, pytest.raises(Unavailable, match="no such column"):
+        session.read(lambda db, _: db.execute(sa.select(sa.column("missing"))))
