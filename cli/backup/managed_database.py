@@ -54,8 +54,13 @@ def check_nodes(reports: Mapping[str, NodeReport], controllers: Sequence[str]) -
             f"If that database is lost, restart the nodes with `ringstack down` and `up`. To "
             f"replace an intact database, see {GUIDE}",
         )
+    # A founder that was down at the end of `ha enable` has the data, but is not established.
+    all_seats = {name: seat for name in controllers if (seat := reports[name].seat)}
+    used_ids = {seat.id for seat in all_seats.values() if seat.is_established}
     with_data = {
-        name: reports[name].seat_files for name in controllers if keeps_data(reports[name])
+        name: reports[name].seat_files
+        for name, seat in all_seats.items()
+        if keeps_data(reports[name]) or (reports[name].seat_files and seat.id in used_ids)
     }
     # An interrupted restore leaves founders that share their seat's ID, and an empty database.
     seats = [reports[name].seat if reports[name].seat_files else None for name in controllers]

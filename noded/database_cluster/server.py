@@ -91,6 +91,10 @@ class DatabaseServer:
             if daemons.get(name, "").startswith("waiting"):
                 raise Unavailable("Waiting", f"{name} is {daemons[name]}")
         report = await LocalMember(self._installation).health()
+        is_unfinished = record.seat.is_founder and not record.seat.is_established
+        if is_unfinished and self._trust.membership().controllers:
+            problem = "`ringstack ha enable` or `backup restore` has not finished there: repeat it"
+            report = msgspec.structs.replace(report, problem=report.problem or problem)
         disk = shutil.disk_usage(seat_directory(self._installation, record))
         return msgspec.structs.replace(report, free_bytes=disk.free, size_bytes=disk.total)
 

@@ -79,3 +79,10 @@ def test_restore_needs_all_controllers_and_no_running_api() -> None:
         check_nodes(reports, ("a", "b", "d"))
     with pytest.raises(Conflict, match="previous database: d"):
         check_nodes(reports | {"d": NodeReport(0, 4, daemons={"apid": ""})}, NAMES)
+
+
+def test_restore_keeps_the_files_of_a_founder_that_missed_its_establishment() -> None:
+    reports = dict.fromkeys(NAMES, NodeReport(0, 4, seat=Seat("x", True, True)))
+    reports["c"] = NodeReport(0, 4, seat=Seat("x", True), seat_files="/files")
+    with pytest.raises(Conflict, match="/files on node c"):
+        check_nodes(reports, NAMES)
