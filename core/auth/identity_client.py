@@ -33,6 +33,9 @@ CALL_TIMEOUT_S = 10.0
 RETRY_S = 0.1
 CACHE_ENTRIES_MAX = 10_000
 PURGE_INTERVAL_US = 600_000_000
+# After a longer gap between two polls, the service may have purged events that this process lacks.
+# The margin allows for clock differences.
+POLL_GAP_US_MAX = wire.REVOCATION_RETENTION_US // 2
 
 
 class IdentityLink:
@@ -208,10 +211,12 @@ class IdentityLink:
 
     async def _follow(self) -> None:
         """Long-poll for revocations and apply them, until cancelled."""
+        synced_us = self._env.wall_us()
         while True:
             if not await self._link.wait_up(wire.POLL_S):
                 continue
-            call = msgspec.msgpack.encode(wire.EventsCall(self.revoked.last, self._synced.is_set()))
+            wait = self._synced.is_set() and self._env.wall_us() - synced_us <= POLL_GAP_US_MAX
+            call = msgspec.msgpack.encode(wire.EventsCall(self.revoked.last, wait))
             frame = await self._link.request(wire.EVENTS, 0, call)
             if frame.status != wire.OK:
                 await asyncio.sleep(RETRY_S)
@@ -219,7 +224,10 @@ class IdentityLink:
             reply = msgspec.msgpack.decode(frame.head, type=wire.EventsReply)
             for event in reply.events:
                 self.revoked.add(Revocation(*event))
+            if self._env.wall_us() - synced_us > POLL_GAP_US_MAX:
+                self._keys.clear()
             if reply.synced:
+                synced_us = self._env.wall_us()
                 self._synced.set()
             self._purge()
 

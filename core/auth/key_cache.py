@@ -94,6 +94,10 @@ class KeyCache:
             self._entries[_name_of(access, token)] = _Entry(key, self._now_us(), last_event)
         return key
 
+    def clear(self) -> None:
+        """Drop all entries."""
+        self._entries = {}
+
     def unchanged(self, access: str, token: str) -> KeyReply | None:
         """Return a cached key of any age, unless it has expired or an event affects it."""
         entry = self._entries.get(_name_of(access, token))

@@ -8,11 +8,13 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import msgspec
 import pytest
 
 from authd.credential.access_keys import cached_key_lookup
 from core.auth.identity import Identity
-from core.auth.identity_wire import KeyReply
+from core.auth.identity_client import IdentityLink
+from core.auth.identity_wire import OK, REVOCATION_RETENTION_US, EventsReply, KeyReply
 from core.auth.key_cache import KeyCache
 from core.auth.revocation import USER, Revocation, RevocationList
 from core.errors import Unavailable
@@ -215,3 +217,26 @@ def test_revoked_key_stays_unusable_in_an_outage_after_its_event_is_purged() -> 
     revoked.purge_before(50)
     with pytest.raises(Unavailable):
         asyncio.run(cache.get("key", "", allow_stale=True))
+
+
+@pytest.mark.parametrize("gap_us", [1, REVOCATION_RETENTION_US])
+def test_keys_are_dropped_if_their_revocations_may_have_been_missed(gap_us: int) -> None:
+    env = mock.Mock(wall_us=mock.Mock(return_value=0))
+    with mock.patch("core.auth.identity_client.Link", return_value=mock.AsyncMock()) as link:
+        client = IdentityLink(env, "", b"", mock.Mock())
+    identity = Identity(user_id="u", user_name="u", user_domain_id="d", expires_us=1 << 60)
+
+    def reply(message: msgspec.Struct) -> mock.Mock:
+        return mock.Mock(status=OK, head=msgspec.msgpack.encode(message))
+
+    def replies() -> Iterator[object]:
+        yield reply(KeyReply("secret", identity))
+        env.wall_us.return_value = gap_us
+        yield reply(EventsReply((), True))
+        yield EOFError
+
+    link.return_value.request.side_effect = replies()
+    asyncio.run(client._keys.refresh("key", ""))
+    with pytest.raises(EOFError):
+        asyncio.run(client._follow())
+    assert (client._keys.unchanged("key", "") is None) == (gap_us == REVOCATION_RETENTION_US)
