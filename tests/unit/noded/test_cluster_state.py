@@ -36,7 +36,7 @@ from ring.store import RingStore
 from tests.system.test_nodes import free_ports
 from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, create_primary
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = pytest.mark.slow
 
 
 class Cluster(NamedTuple):
@@ -118,6 +118,7 @@ def cluster(plain: Cluster) -> Cluster:
     return plain
 
 
+@pytest.mark.long
 def test_interrupted_activation_keeps_later_changes_to_the_files(
     plain: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -134,6 +135,7 @@ def test_interrupted_activation_keeps_later_changes_to_the_files(
     primary.admit(plain.alpha, build_join_request(plain.gamma, "delta", token), NOW_US)
 
 
+@pytest.mark.long
 def test_token_from_any_node_admits_one_node_through_any_controller(cluster: Cluster) -> None:
     token = primary.create_token(cluster.gamma, NOW_US)
     request = build_join_request(cluster.gamma, "delta", token)
@@ -160,6 +162,7 @@ def test_concurrent_change_is_repeated_on_the_newer_state(cluster: Cluster) -> N
     assert [d.weight for d in RingStore(cluster.gamma.ring).draft().devices[:2]] == [0, 7]
 
 
+@pytest.mark.long
 def test_crash_changes_no_file_and_a_commit_reaches_every_node(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -203,6 +206,7 @@ def test_epoch_for_an_aborted_goal_is_not_committed(cluster: Cluster) -> None:
         asyncio.run(conductor.publish(epoch))
 
 
+@pytest.mark.long
 def test_files_that_are_newer_than_a_restored_database_are_committed(cluster: Cluster) -> None:
     with cluster.restored_afterwards():
         primary.readdress(cluster.beta, "gamma", "tls:127.0.0.2:7300")
@@ -221,6 +225,7 @@ def test_files_that_are_newer_than_a_restored_database_are_committed(cluster: Cl
     assert recovery_key.ensure_key(cluster.alpha) == recovery_key.ensure_key(cluster.beta)
 
 
+@pytest.mark.long
 def test_forged_list_in_the_database_is_rejected(cluster: Cluster) -> None:
     signed = (cluster.alpha.identity / MEMBERSHIP_FILE).read_bytes()
     forged = signed.replace(b'"controllers": [', b'"controllers": ["gamma",')
@@ -231,6 +236,7 @@ def test_forged_list_in_the_database_is_rejected(cluster: Cluster) -> None:
         primary.remove(cluster.alpha, "gamma", lost=False)
 
 
+@pytest.mark.long
 def test_changes_are_rejected_without_the_database(cluster: Cluster) -> None:
     config = cluster.beta.config()
     cluster.beta.write_config(msgspec.structs.replace(config, database="sqlite:////missing/db"))
@@ -242,6 +248,7 @@ def test_changes_are_rejected_without_the_database(cluster: Cluster) -> None:
     assert (cache.read_cache(cluster.beta.data), SharedKeys(cluster.beta).read()) == before
 
 
+@pytest.mark.long
 def test_rotation_survives_its_node_and_is_not_undone_by_a_stale_primary(cluster: Cluster) -> None:
     stale = SharedKeys(cluster.alpha).read()
     assert stale.keys() == {"credential", "objects", "token", "volume"}
@@ -269,6 +276,7 @@ def test_rotation_survives_its_node_and_is_not_undone_by_a_stale_primary(cluster
     assert SharedKeys(cluster.alpha).read() == newest
 
 
+@pytest.mark.long
 def test_only_a_listed_controller_gets_and_keeps_the_authority_key(cluster: Cluster) -> None:
     env = RealEnv()
 
