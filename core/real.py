@@ -14,12 +14,13 @@ import asyncio
 import contextlib
 import ctypes
 import errno
+import fcntl
 import os
 import random
 import sys
 import threading
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -481,6 +482,18 @@ def chown_to_owner(path: Path, *, of: Path | None = None) -> None:
     """
     if owner := _other_owner(of or path.parent):
         os.lchown(path, *owner)
+
+
+@contextlib.contextmanager
+def locked_file(path: Path) -> Iterator[None]:
+    """Wait for an exclusive lock on a file, which is created if needed, and hold it."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    try:
+        chown_to_owner(path)
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
 
 
 def sync_directory(path: Path) -> None:

@@ -159,15 +159,9 @@ def _sealing_cipher(directory: Path) -> AESGCM:
     return AESGCM(hmac.digest(secret, SEALING_PURPOSE, "sha256"))
 
 
-def _certificate(
-    name: str,
-    public: Ed25519PublicKey,
-    issuer: str,
-    key: Ed25519PrivateKey,
-    *,
-    is_ca: bool = False,
-) -> bytes:
-    usage = x509.KeyUsage(
+def key_usage(*, is_ca: bool) -> x509.KeyUsage:
+    """Return the key usage extension of a CA's or a node's certificate."""
+    return x509.KeyUsage(
         digital_signature=True,
         key_cert_sign=is_ca,
         crl_sign=is_ca,
@@ -178,6 +172,16 @@ def _certificate(
         encipher_only=False,
         decipher_only=False,
     )
+
+
+def _certificate(
+    name: str,
+    public: Ed25519PublicKey,
+    issuer: str,
+    key: Ed25519PrivateKey,
+    *,
+    is_ca: bool = False,
+) -> bytes:
     certificate = (
         x509.CertificateBuilder()
         .subject_name(_name(name))
@@ -187,7 +191,7 @@ def _certificate(
         .not_valid_before(NOT_BEFORE)
         .not_valid_after(NOT_AFTER)
         .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), True)
-        .add_extension(usage, True)
+        .add_extension(key_usage(is_ca=is_ca), True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), False)
         .sign(key, None)

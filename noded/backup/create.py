@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
 import logging
 import os
 import pwd
@@ -21,7 +20,7 @@ import pyrage
 from core.backup_status import backup_directory
 from core.errors import Corrupt, Unavailable
 from core.installation import Config, Installation, is_database_lost
-from core.real import chown_to_owner, make_directory, sync_directory
+from core.real import chown_to_owner, locked_file, make_directory, sync_directory
 from noded.backup import archive
 from noded.backup.archive import Manifest
 from noded.backup.contents import selected_files
@@ -108,13 +107,8 @@ def copy_durably(source: Path, target: Path, mode: int = 0o600) -> None:
 def _backup_lock(installation: Installation) -> Iterator[None]:
     path = backup_directory(installation) / "lock"
     make_directory(path.parent)
-    descriptor = os.open(path, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-    try:
-        chown_to_owner(path)
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
+    with locked_file(path):
         yield
-    finally:
-        os.close(descriptor)
 
 
 def _stage_database(installation: Installation, postgresql_url: str, target: Path) -> str:

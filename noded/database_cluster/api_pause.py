@@ -7,11 +7,10 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
-import os
 from collections.abc import Iterator
 
 from core.installation import Installation
-from core.real import chown_to_owner
+from core.real import locked_file
 
 LOCK = "api-paused"  # In the `run` directory.
 PAUSED_DAEMONS = frozenset({"apid", "meterd"})
@@ -20,14 +19,8 @@ PAUSED_DAEMONS = frozenset({"apid", "meterd"})
 @contextlib.contextmanager
 def pause_apis(installation: Installation) -> Iterator[None]:
     """Request that `PAUSED_DAEMONS` are stopped during the block. This does not wait for them."""
-    path = installation.run / LOCK
-    descriptor = os.open(path, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-    try:
-        chown_to_owner(path)
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
+    with locked_file(installation.run / LOCK):
         yield
-    finally:
-        os.close(descriptor)
 
 
 def is_paused(installation: Installation) -> bool:

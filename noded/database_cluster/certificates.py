@@ -17,7 +17,7 @@ from core.errors import Corrupt, Refused
 from core.installation import Installation
 from core.real import make_directory, write_durably
 from core.rpc.membership import Member
-from noded.certificate_authority import NOT_AFTER, NOT_BEFORE
+from noded.certificate_authority import NOT_AFTER, NOT_BEFORE, key_usage
 from noded.database_cluster.layout import MEMBER, common_name, host_of, loopback_host
 from noded.database_cluster.record import authority_key_path, authority_path, key_path
 
@@ -88,22 +88,11 @@ def _builder(
     *,
     is_authority: bool,
 ) -> x509.CertificateBuilder:
-    usage = x509.KeyUsage(
-        digital_signature=True,
-        key_cert_sign=is_authority,
-        crl_sign=is_authority,
-        content_commitment=False,
-        key_encipherment=False,
-        data_encipherment=False,
-        key_agreement=False,
-        encipher_only=False,
-        decipher_only=False,
-    )
     return (
         x509.CertificateBuilder(issuer, subject, public, x509.random_serial_number())
         .not_valid_before(NOT_BEFORE)
         .not_valid_after(NOT_AFTER)
-        .add_extension(usage, True)
+        .add_extension(key_usage(is_ca=is_authority), True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(public), False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), False)
     )
