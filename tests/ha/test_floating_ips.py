@@ -87,7 +87,7 @@ class Site:
         return names.router_namespace(space, self.router) in list_namespaces(space)
 
     def is_reachable(self, count: int = 1) -> bool:
-        """Return True if the client resolves the floating IP anew, and no ping is lost."""
+        """Return True if the client resolves the floating IP again, and no ping is lost."""
         ip("neigh flush dev public")
         command = ("ping", "-q", "-W", "1", "-i", "0.5", "-c", str(count), self.floating_ip)
         output = subprocess.run(command, capture_output=True, text=True, check=False).stdout

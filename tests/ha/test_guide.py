@@ -27,7 +27,7 @@ openstack volume show kept
 
 
 class Operator:
-    """A reader who runs the guide's examples, and copies each join token to the next machine."""
+    """A runner of the guide's examples, which copies each join token to the next machine."""
 
     def __init__(self, lab: HaLab) -> None:
         text = (DOCS / "operations" / "high-availability.md").read_text()
