@@ -189,7 +189,9 @@ async def connect(
     Raises:
         Unavailable: The volume is being created or its contents are being replaced.
     """
-    if volume["status"] not in CONNECTABLE:
+    # A live migration must finish even if an administrator has reset the volume to `error`.
+    is_moving = volume["status"] == "error" and export_placement.migration_target_of(row)
+    if volume["status"] not in CONNECTABLE and not is_moving:
         raise Unavailable("NotYet", f"volume {volume['id']} is {volume['status']}: try again")
     read_only = row["mode"] == "ro" or bool(volume["read_only"])
     async with service.database.read() as db:
