@@ -84,7 +84,7 @@ class HostAgentApi:
         feed = self._service.desired_state_changed.of(host)
         while True:
             mark = feed.mark
-            host_state = await desired_state.prepare_to_send(self._service, host)
+            host_state = await desired_state.prepare_to_send(self._service, host, known_version)
             if host_state.version != known_version or remaining_s <= 0:
                 return _json(host_state)
             # Poll as well, because a change by another process that shares the database does not

@@ -228,15 +228,23 @@ def without_completed_commands(
     )
 
 
-async def prepare_to_send(service: Service, host: str) -> DesiredHostState:
+async def prepare_to_send(service: Service, host: str, known_version: str = "") -> DesiredHostState:
     """Return a host's desired state, after recording its new servers and devices as sent.
 
     The record lets a later desired state order their removal explicitly.
+
+    A state that differs from the host's `known_version` and contains a live migration is read in
+    the transaction that writes the record. A PostgreSQL server that is cut off can show a commit
+    that a failover later discards, but cannot acknowledge a write. After a discarded order to send
+    a guest, the service would restart that guest on the source while it runs on the target.
     """
     async with service.database.read() as db:
         desired = await load_for_host(db, service, host)
         has_unsent = await sent_state.has_unsent_items(db, desired)
-    if has_unsent:
+    has_migration = any(server.migration for server in desired.servers)
+    if has_unsent or (has_migration and desired.version != known_version):
         async with service.database.write() as db:
+            if has_migration:  # A failover may have happened since the read.
+                desired = await load_for_host(db, service, host)
             await sent_state.record_sent(db, service, desired)
     return desired

@@ -93,6 +93,7 @@ async def record_sent(db: Connection, service: Service, desired: DesiredHostStat
             }
             await rows.insert(db, TABLE, row)
     # Clear the version of the host's last idle report, so that the next one is processed.
+    # `prepare_to_send` also relies on this write, because an empty commit waits for no standby.
     await rows.update_where(db, tables.host, {"version": ""}, tables.host.c.name == desired.host)
 
 

@@ -161,7 +161,9 @@ class LocalApi:
         while True:
             feed = self._service.desired_state_changed.of(self._host)
             mark = feed.mark
-            host_state = await desired_state.prepare_to_send(self._service, self._host)
+            host_state = await desired_state.prepare_to_send(
+                self._service, self._host, known_version
+            )
             if host_state.version != known_version:
                 return host_state
             await feed.wait(wait_s, mark)

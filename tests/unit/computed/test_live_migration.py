@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
-from blockd.db import attachments
+from blockd.db import attachments, volumes
 from computed import migration_protocol as protocol
 from computed.agent import migrations
 from computed.contract import CRASHED, PAUSED
 from computed.db import live_migrations, migration_records
+from computed.hostsync.desired_state import prepare_to_send
 from core.errors import Unavailable
 from networkd.db import ports
 from tests.support.compute_harness import PROJECTS, ComputeHarness
@@ -346,3 +348,29 @@ def test_hosts_die_at_a_step(lab: MigrationSite, step: str, dead_hosts: str) -> 
         lab.exports[name].relays.clear()
         lab.exports[name].open_exports.clear()
     lab.check_only_on(host)
+
+
+def test_order_to_send_needs_an_acknowledged_write(
+    lab: MigrationSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site = lab.site
+    lab.start_endless()
+    version = site.run(prepare_to_send(site.service, "host1")).version
+    with monkeypatch.context() as patch:
+        patch.setattr(site.service.database, "write", Mock(side_effect=Unavailable("CutOff", "")))
+        assert site.run(prepare_to_send(site.service, "host1", version)).version == version
+        with pytest.raises(Unavailable):
+            site.run(prepare_to_send(site.service, "host1", "an earlier version"))
+
+
+@long
+def test_volume_that_was_reset_to_error_still_moves(lab: MigrationSite) -> None:
+    site, path = lab.site, lab.start_endless()
+
+    async def reset() -> None:
+        async with site.service.database.write() as db:
+            await db.execute(volumes.TABLE.update().values(status="error"))
+
+    site.run(reset())
+    assert site.admin("POST", f"{path}/action", {"force_complete": None}).status == 202
+    lab.check_only_on("host2")
