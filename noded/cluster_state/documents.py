@@ -71,6 +71,14 @@ async def write(db: Connection, name: str, body: bytes | None, *, expected_versi
     return version
 
 
+async def confirm(db: Connection, name: str) -> None:
+    """Rewrite an existing document unchanged, so that the commit confirms the caller's reads.
+
+    See `state_rows.confirm` for the reason.
+    """
+    await rows.update_where(db, document, {"name": name}, document.c.name == name)
+
+
 def _starts_with(prefix: str) -> rows.Condition:
     # LIKE ignores case in SQLite.
     return sa.func.substr(document.c.name, 1, len(prefix)) == prefix

@@ -35,6 +35,12 @@ class Rows:
             entries[name] = Entry(version, None if body is None else self._decrypt(name, body))
         return entries
 
+    async def read_confirmed(self, db: Connection) -> dict[str, Entry]:
+        """Return all items, which survive a failover once this write transaction commits."""
+        if entries := await self.read(db):
+            await documents.confirm(db, PREFIX + min(entries))
+        return entries
+
     async def write(
         self, db: Connection, values: Mapping[str, bytes | None], base: Mapping[str, Entry]
     ) -> dict[str, Entry]:

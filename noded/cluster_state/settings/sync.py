@@ -83,6 +83,7 @@ class Synchronizer:
         self._installation = installation
         self._database = database
         self._table = Rows(installation.secrets().cluster_key)
+        self._confirmed_rows: dict[str, Entry] = {}
         self._previous_files: Files | None = None
         self._verdicts: dict[str, tuple[bytes, str]] = {}  # The last checked content of each file.
         self._status = Status()
@@ -118,10 +119,19 @@ class Synchronizer:
                 return tuple(step.name for step in steps if step.action is Action.PUBLISH)
         return ()
 
-    async def _synchronize(self) -> list[str]:
-        installation = self._installation
+    async def _read_rows(self) -> dict[str, Entry]:
+        """Return the rows, or raise Unavailable if a failover could still discard them."""
         async with _time_limit(), self._database.read() as db:
             rows = await self._table.read(db)
+        if rows != self._confirmed_rows:
+            async with _time_limit(), self._database.write() as db:
+                rows = await self._table.read_confirmed(db)
+            self._confirmed_rows = dict(rows)
+        return rows
+
+    async def _synchronize(self) -> list[str]:
+        installation = self._installation
+        rows = await self._read_rows()
         if not rows:  # A seeded database has at least the password. No rows are not a deletion.
             if Trust(installation.identity).membership().keeper != installation.config().node:
                 raise Unavailable("NotSeeded", "the primary node has not stored them yet")

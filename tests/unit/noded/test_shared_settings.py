@@ -7,6 +7,7 @@ import datetime as dt
 import shutil
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -225,3 +226,18 @@ def test_the_shared_certificate_needs_its_own_key(tmp_path: Path) -> None:
     for key in (b"", (tmp_path / "b.key").read_bytes()):
         with pytest.raises(Refused):
             check_file(CERTIFICATE, certificate + key)
+
+
+def test_row_is_applied_only_after_an_acknowledged_write(
+    nodes: tuple[Node, Node], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = nodes
+    settle(second)
+    first.put(POLICY, ALLOW)
+    settle(first)
+    with monkeypatch.context() as patch:
+        patch.setattr(second.database, "write", Mock(side_effect=Unavailable("CutOff", "")))
+        settle(second)
+    assert second.get(POLICY) == DENY
+    settle(second)
+    assert second.get(POLICY) == ALLOW
