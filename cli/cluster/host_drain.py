@@ -209,6 +209,8 @@ class Drain:
             except Refused as error:
                 if isinstance(error, NotFound) or server["status"] != "ACTIVE":
                     raise
+                if error.code == "NotMoved" and await self._was_aborted(server_id):
+                    raise Refused(error.code, "an administrator aborted the migration") from None
                 if not self._options.allow_restart:
                     text = f"{error.message} (--allow-restart permits a cold migration)"
                     raise Refused(error.code, text) from None
@@ -216,6 +218,10 @@ class Drain:
         await self._act(server_id, "migrate")
         await self._wait_until_moved(server_id)
         return COLD, await self._confirm(server_id)
+
+    async def _was_aborted(self, server_id: str) -> bool:
+        listing = await self._api.call("GET", f"{COMPUTE}/os-migrations?instance_uuid={server_id}")
+        return any(newest["status"] == "cancelled" for newest in listing["migrations"][:1])
 
     async def _confirm(self, server_id: str) -> Body:
         if (await self._wait_until_idle(server_id))["status"] == "VERIFY_RESIZE":

@@ -130,3 +130,22 @@ def test_running_server_is_restarted_only_on_request(site: ComputeHarness) -> No
     assert (site.show(server)[HOST], target.machines[server].boots) == ("host2", 1)
     assert api.drain("host2", allow_restart=True)["web"].method == "cold migration"
     assert (site.show(server)[HOST], site.status(server)) == ("host1", "ACTIVE")
+
+
+def test_aborted_migration_does_not_restart_the_server(
+    site: ComputeHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = site.boot(name="web", networks="none")["id"]
+    site.add_host("host2")
+    site.fakes["host1"].migrator.never_converges = True
+    wait_until_moved = Drain._wait_until_moved
+
+    async def abort_and_wait(drain: Drain, server_id: str) -> Any:
+        path = f"/compute/v2.1/servers/{server_id}/migrations"
+        for migration in (await drain._api.call("GET", path))["migrations"]:
+            await drain._api.call("DELETE", f"{path}/{migration['id']}", microversion="2.65")
+        return await wait_until_moved(drain, server_id)
+
+    monkeypatch.setattr(Drain, "_wait_until_moved", abort_and_wait)
+    assert "aborted" in InProcessApi(site).drain("host1", allow_restart=True)["web"].problem
+    assert (site.show(server)[HOST], site.fakes["host1"].machines[server].boots) == ("host1", 1)
