@@ -5,8 +5,8 @@ IP packets to the inet family for connection tracking. The upper half of a packe
 the sending port, and the lower half the receiving port. A tap without rules passes no traffic.
 
 A port with port security may send only ARP, IPv4 and IPv6 from its own addresses and allowed
-address pairs, and RARP from its own MAC, which no secured port receives. It can never send router
-advertisements, redirects or packets to DHCP clients.
+address pairs, and RARP requests for its own MAC, which no secured port receives. It can never send
+router advertisements, redirects or packets to DHCP clients.
 
 Three rules apply regardless of port security:
 
@@ -45,6 +45,8 @@ UNADDRESSED = (  # ICMPv6 types that a host may send before it has an address.
     "{ nd-neighbor-solicit, nd-router-solicit, mld-listener-report, mld2-listener-report }"
 )
 RARP = 0x8035
+RARP_REQUEST = 0x0001_0800_06_04_0003  # Ethernet, IPv4, their address lengths, and the opcode.
+RARP_BYTES_MAX = 64  # QEMU pads its announcement to the minimum Ethernet frame.
 HEADERS_BYTES = {"ip": 40, "ip6": 60}  # Includes the TCP header.
 PREAMBLE = """
 chain prerouting { type filter hook prerouting priority -350; policy accept;
@@ -165,7 +167,12 @@ def egress_chains(number: int, port: Port) -> tuple[str, ...]:
         f"ether type vmap {{ arp : goto a_{number}, ip : goto f_{number}, ip6 : goto s_{number} }}"
     )
     # QEMU announces a live-migrated guest with RARP, from which the bridges learn its new host.
-    announcement = f"ether type {RARP:#x} ether saddr {values.mac(port.mac)} goto m_{number}"
+    mac = values.mac(port.mac)
+    mac_number = f"0x{mac.replace(':', '')}"
+    announcement = (
+        f"ether type {RARP:#x} ether saddr {mac} meta length <= {RARP_BYTES_MAX} "
+        f"@nh,0,64 {RARP_REQUEST:#x} @nh,64,48 {mac_number} @nh,144,48 {mac_number} goto m_{number}"
+    )
     entry = [f"chain p_{number} {{", choice, announcement, "drop", "}"]
     return (
         *marking,

@@ -1,8 +1,8 @@
 """Claims, which mute the stale copy of a router that has failed over. Pure.
 
-A host that is cut off from the API keeps its routers, because it cannot tell its own isolation from
-a database outage. Its kernel also keeps forwarding while its agent is frozen. If the router has
-moved, two copies with the same addresses would then compete for the physical network.
+A host that is cut off from the API keeps its routers, because isolation and a database outage cause
+the same errors. The host's kernel also keeps forwarding while its agent is frozen. If the router
+has moved, two copies with the same addresses would then compete for the physical network.
 
 A host therefore broadcasts a claim from a router's gateway port whenever the API confirms that the
 router belongs to that host. A host that receives another host's claim drops all frames from its own

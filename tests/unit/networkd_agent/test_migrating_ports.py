@@ -8,6 +8,7 @@ from networkd.contract import Address, HostState, Network, Port, Subnet, tap_nam
 from networkd.plan import names
 from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import Plan
+from networkd.plan.port_security import egress_chains
 from networkd.plan.state import plan
 from tests.support.network_states import uuid
 
@@ -53,3 +54,8 @@ def test_target_answers_at_the_dhcp_address_of_the_source() -> None:
     space = names.network_namespace("rs-x", NETWORK)
     assert "10.0.0.2/32" in plan_of("target", moved).spaces[space].addresses["lo"]
     assert tap_name(GUEST.id) not in plan_of("source", moved).spaces["rs-x"].links
+
+
+def test_secured_port_sends_rarp_only_as_a_request_for_its_own_mac() -> None:
+    [rule] = [line for line in egress_chains(1, GUEST) if "0x8035" in line]
+    assert "@nh,0,64 0x1080006040003 @nh,64,48 0xfa163e000004 @nh,144,48 0xfa163e000004" in rule
