@@ -35,9 +35,7 @@ def test_a_clean_shutdown_extends_the_threshold() -> None:
     ("down", "up", "is_allowed"),
     [(1, 1, True), (1, 2, True), (2, 1, False), (2, 2, False), (2, 3, True), (3, 3, False)],
 )
-def test_failure_of_half_the_hosts_stops_evacuation(
-    down: int, up: int, is_allowed: bool
-) -> None:
+def test_failure_of_half_the_hosts_stops_evacuation(down: int, up: int, is_allowed: bool) -> None:
     others = [Host(f"down{number}", 20, is_down=True) for number in range(down - 1)]
     others += [Host(f"up{number}", 0, is_down=False) for number in range(up)]
     others += [Host("in maintenance", 999, is_down=True, is_disabled=True)]
