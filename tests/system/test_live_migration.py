@@ -133,11 +133,11 @@ class Guest:
         self.lab.api("POST", f"{self.path}/action", body)
 
     def wait_for_progress(self) -> str:
-        """Wait until memory is being copied, and return the migration's ID."""
+        """Wait until memory is being copied, and return the migration's UUID."""
 
         def copying() -> list[str]:
             [entry] = self.lab.api("GET", f"{self.path}/migrations")["migrations"]
-            return [str(entry["id"])] if entry["memory_processed_bytes"] else []
+            return [str(entry["uuid"])] if entry["memory_processed_bytes"] else []
 
         return str(until(copying, "the transfer")[0])
 
@@ -233,10 +233,10 @@ def test_client_aborts_and_forces_a_migration(guest: Guest) -> None:
     source = guest.host
     guest.set_speed(SLOW_MIB_S)
     guest.openstack("migrate", "--live-migration", guest.id)
-    number = guest.wait_for_progress()
+    uuid = guest.wait_for_progress()
     assert "running" in guest.openstack("migration", "list", "--server", guest.id)
-    assert "Memory Remaining Bytes" in guest.openstack("migration", "show", guest.id, number)
-    guest.openstack("migration", "abort", guest.id, number)
+    assert "Memory Remaining Bytes" in guest.openstack("migration", "show", guest.id, uuid)
+    guest.openstack("migration", "abort", guest.id, uuid)
     assert (guest.wait_for_end(), guest.host) == ("cancelled", source)
     guest.check_disk()
 
