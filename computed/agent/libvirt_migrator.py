@@ -101,7 +101,11 @@ class LibvirtMigrator:
             call = self._session.run(partial(self._migrate, server_id), self._pool)
             transfer = self._transfers[server_id] = asyncio.ensure_future(call)
             await self._hand_over_early(server_id, migration, status_file, transfer)
-            await asyncio.shield(transfer)
+            try:
+                await asyncio.shield(transfer)
+            except Unavailable as error:
+                text = f"the transfer to host {migration.target} failed: {error.message}"
+                raise Unavailable(error.code, text) from None
 
     async def _hand_over_early(
         self,

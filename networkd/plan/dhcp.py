@@ -14,6 +14,7 @@ from typing import NamedTuple
 from networkd import dhcp_options
 from networkd.contract import Network, Port, Subnet
 from networkd.plan import names, values
+from networkd.plan.network import inherited_addresses
 from networkd.plan.plan import Service
 
 DOMAIN = "openstacklocal"
@@ -287,6 +288,7 @@ def service(
             tag_lines.append(f"dhcp-mac=set:{tag(port.id)},{values.mac(port.mac)}")
     config = (
         f"interface={names.namespace_veth(network.dhcp_port)}",
+        *(f"listen-address={address}" for address in inherited_addresses(network)),
         f"domain={DOMAIN}",
         # Answer that unlisted names do not exist, instead of refusing the query. This also covers
         # the other IP version.

@@ -162,7 +162,7 @@ def service_namespace(network: Network, host_config: HostConfig) -> Namespace | 
         for fixed_ip in port.addresses
         if fixed_ip.subnet_id in lengths
     )
-    inherited = frozenset(_inherited_addresses(network, port))
+    inherited = frozenset(f"{address}/32" for address in inherited_addresses(network))
     return Namespace(
         name,
         owner=network.id,
@@ -174,12 +174,14 @@ def service_namespace(network: Network, host_config: HostConfig) -> Namespace | 
     )
 
 
-def _inherited_addresses(network: Network, local_port: Port) -> Iterator[str]:
+def inherited_addresses(network: Network) -> Iterator[str]:
     """Yield the IPv4 addresses of the DHCP ports on the former hosts of live-migrated guests.
 
     A guest uses such an address for DNS and metadata until it renews its lease. All DHCP ports of a
     network give the same answers, so this host answers too, in case the former host is off.
     """
+    if (local_port := dhcp_port(network)) is None:
+        return
     former_hosts = {
         name
         for port in network.ports
@@ -190,7 +192,7 @@ def _inherited_addresses(network: Network, local_port: Port) -> Iterator[str]:
         if port.owner == local_port.owner and port.host in former_hosts and port != local_port:
             for fixed_ip in port.addresses:
                 if values.version(fixed_ip.address) == 4:
-                    yield values.interface(f"{fixed_ip.address}/32")
+                    yield values.address(fixed_ip.address)
 
 
 def _default_route(network: Network, port: Port, device: str) -> Iterator[Path]:

@@ -127,6 +127,19 @@ class Guest:
         with self.domain_on(self.nodes[self.host]) as domain:
             domain.migrateSetMaxSpeed(mib_s)
 
+    def speed_up(self, source: RunningCloud) -> None:
+        """Lift the speed limit of every transfer until the guest leaves or the migration ends."""
+
+        def has_ended() -> bool:
+            with (
+                contextlib.suppress(libvirt_loader.load().libvirtError),
+                self.domain_on(source) as domain,
+            ):
+                domain.migrateSetMaxSpeed(FAST_MIB_S)
+            return not self.is_running_on(source) or self.lab.shown(self.id)[0] == "ACTIVE"
+
+        until(has_ended, "the transfer", 180)
+
     def start_migration(self, mib_s: int = FAST_MIB_S) -> None:
         self.set_speed(mib_s)
         body = {"os-migrateLive": {"host": None, "block_migration": "auto"}}
@@ -262,8 +275,7 @@ def test_guest_survives_a_killed_daemon(guest: Guest, victim: str) -> None:
     guest.start_migration(SLOW_MIB_S)
     guest.wait_for_progress()
     kill(pid)
-    with guest.domain_on(source) as domain:
-        domain.migrateSetMaxSpeed(FAST_MIB_S)
+    guest.speed_up(source)
     status = guest.wait_for_end()
     print(f"\n{victim} killed: {status}")
     assert (status, guest.nodes[guest.host]) in {("completed", target), ("error", source)}

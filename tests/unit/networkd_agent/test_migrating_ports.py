@@ -53,6 +53,7 @@ def test_target_answers_at_the_dhcp_address_of_the_source() -> None:
     moved = replace(GUEST, host="target", former_hosts=("source",))
     space = names.network_namespace("rs-x", NETWORK)
     assert "10.0.0.2/32" in plan_of("target", moved).spaces[space].addresses["lo"]
+    assert "listen-address=10.0.0.2" in plan_of("target", moved).services[NETWORK].config
     assert tap_name(GUEST.id) not in plan_of("source", moved).spaces["rs-x"].links
 
 
