@@ -56,6 +56,8 @@ class Guest:
 
     def __init__(self, lab: TwoNodeLab) -> None:
         self.lab, api, id_of = lab, lab.api, lab.id_of
+        self.libvirt = libvirt_loader.load()
+        self.libvirt.registerErrorHandler(lambda _context, _error: None, None)
         self.nodes = {"alpha": lab.alpha, "beta": lab.beta}
         key = api("POST", f"{COMPUTE}/os-keypairs", {"keypair": {"name": "me"}})["keypair"]
         (lab.root / "key").touch(0o600)
@@ -112,13 +114,12 @@ class Guest:
 
     @contextlib.contextmanager
     def domain_on(self, node: RunningCloud) -> Iterator[Any]:
-        connection = libvirt_loader.load().open(Libvirtd(node.data / "compute", "").uri)
+        connection = self.libvirt.open(Libvirtd(node.data / "compute", "").uri)
         with contextlib.closing(connection):
             yield connection.lookupByUUIDString(self.id)
 
     def is_running_on(self, node: RunningCloud) -> bool:
-        libvirt = libvirt_loader.load()
-        libvirt.registerErrorHandler(lambda _context, _error: None, None)
+        libvirt = self.libvirt
         with contextlib.suppress(libvirt.libvirtError), self.domain_on(node) as domain:
             return bool(domain.state()[0] == libvirt.VIR_DOMAIN_RUNNING)
         return False
@@ -132,7 +133,7 @@ class Guest:
 
         def has_ended() -> bool:
             with (
-                contextlib.suppress(libvirt_loader.load().libvirtError),
+                contextlib.suppress(self.libvirt.libvirtError),
                 self.domain_on(source) as domain,
             ):
                 domain.migrateSetMaxSpeed(FAST_MIB_S)
@@ -296,10 +297,8 @@ def test_target_loses_power_and_the_guest_needs_no_former_host(guest: Guest) -> 
     assert (guest.wait_for_end(), guest.host) == ("error", "alpha")
     guest.check_disk()
     # The guest's lease is from beta.
-    lookups = (
-        "nslookup moving >/dev/null && wget -qO- -T 3 169.254.169.254/latest/meta-data/hostname"
-    )
-    assert guest.ssh(lookups).startswith("moving")
+    assert guest.ssh("nslookup -type=a moving.openstacklocal | grep '^Name'").endswith("local")
+    assert guest.ssh("curl http://169.254.169.254/latest/meta-data/hostname").startswith("moving")
     guest.lab.network.plug(1)
     guest.lab.beta.command("up", "--detach")
     guest.wait_for_hosts()
