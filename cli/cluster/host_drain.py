@@ -6,7 +6,6 @@ Each step reads the current state first, so an interrupted drain can be repeated
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from collections.abc import Callable
 from typing import NamedTuple
@@ -324,11 +323,15 @@ class Drain:
                 target = "" if self._options.dry_run else await self._move_network(path, network)
             except RingstackError as error:
                 outcomes.append(self._finish(outcome, problem=error.message))
+                continue
+            if target is None:
+                self._echo("  nothing to move: other hosts already serve this network")
             else:
                 outcomes.append(self._finish(outcome, target=target))
         return outcomes
 
-    async def _move_network(self, agent_path: str, network: Body) -> str:
+    async def _move_network(self, agent_path: str, network: Body) -> str | None:
+        """Return the hosts that now serve the network, or None if it was not assigned here."""
         listing = await self._api.call("GET", f"{NETWORK}/networks/{network['id']}/dhcp-agents")
         others = [agent for agent in listing["agents"] if agent["host"] != self._host.name]
         if not others:
@@ -339,8 +342,10 @@ class Drain:
             await self._api.call("POST", path, {"network_id": network["id"]})
         # A conflict means that the network is not assigned to this host. The host then only keeps a
         # DHCP port for live-migrated guests, and their new hosts also answer at its address.
-        with contextlib.suppress(Conflict):
+        try:
             await self._api.call("DELETE", f"{agent_path}/{network['id']}")
+        except Conflict:
+            return None
         return ", ".join(agent["host"] for agent in others)
 
 

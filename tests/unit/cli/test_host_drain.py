@@ -112,8 +112,10 @@ def test_dhcp_port_of_a_migrated_guest_does_not_fail_the_drain(
     network_call(site, "PUT", f"/subnets/{subnet['id']}", {"subnet": {"enable_dhcp": True}})
     site.boot(name="web")
     site.add_host("host2")
-    outcomes = InProcessApi(site).drain("host1").values()
-    assert [(outcome.problem, outcome.target) for outcome in outcomes] == [("", "host2")] * 2
+    api = InProcessApi(site)
+    outcomes = api.drain("host1").values()
+    assert [(outcome.problem, outcome.target) for outcome in outcomes] == [("", "host2")]
+    assert api.drain("host1") == {}
 
 
 def test_running_server_is_restarted_only_on_request(site: ComputeHarness) -> None:
