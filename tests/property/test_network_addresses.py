@@ -346,6 +346,7 @@ def shuffled_rows(rng: random.Random) -> Rows:
         "device_owner": "",
         "device_id": "",
         "host": "h",
+        "migrating_to": "",
         "port_security_enabled": True,
         "allowed_address_pairs": [],
         "extra_dhcp_opts": [],
