@@ -72,6 +72,7 @@ def test_server_moves_there_and_back_without_a_reboot(site: ComputeHarness) -> N
     assert site.admin("GET", f"{lab.path}/migrations/{record['id']}").status == 404
 
 
+@long
 def test_progress_abort_and_force_complete(lab: MigrationSite) -> None:
     site, path = lab.site, lab.start_endless()
     [entry] = site.admin("GET", f"{lab.path}/migrations").body["migrations"]
