@@ -64,7 +64,8 @@ TARGETS = {
     ),
     "sim-plane-one": Target(
         "Control plane simulation with one API process",
-        "sim/test_plane.py::*-1] sim/test_plane.py::test_live_migration",
+        """sim/test_plane.py::*-1] sim/test_plane.py::test_live_migration
+        sim/test_plane.py::test_servers_are_evacuated""",
         workers=2,
     ),
     "sim-plane-two": Target(

@@ -102,9 +102,9 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     shutil.copytree(ROOT / "apid", directory / "apid")
     (line,) = re.findall(r"(?m)^    ServiceEntry\(.*\n", (DOCS / GUIDE).read_text())
     services = directory / "apid" / "services.py"
-    before, end, after = services.read_text().partition(")\nOPTIONAL = ")
+    before, end, after = services.read_text().partition("\n)\n")
     assert end
-    services.write_text(before.replace(line, "") + line + end + after)
+    services.write_text(f"{before}\n".replace(line, "") + line + end.lstrip() + after)
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTHONPATH", f"{directory}:{ROOT}")
         patch.chdir(directory)
