@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
@@ -67,11 +67,18 @@ class _Hold:
 class ExportManager:
     """All exports of one node.
 
+    `volumes` returns the volume engine, and is not called before the first use of a volume.
     TLS clients connect to `address` and `port`; the port is 0 if TLS is not served.
     """
 
     def __init__(
-        self, volumes: Volumes, server: NbdServer, path: Path, *, node: str, key: bytes
+        self,
+        volumes: Callable[[], Volumes],
+        server: NbdServer,
+        path: Path,
+        *,
+        node: str,
+        key: bytes,
     ) -> None:
         self._volumes = volumes
         self._server = server
@@ -129,7 +136,7 @@ class ExportManager:
 
     async def _close_relay_for(self, call: OpenCall) -> None:
         """Disconnect a relay's clients before the fence, which would fail their requests."""
-        if call.after and call.after != (await self._volumes.describe(call.volume_id)).writer:
+        if call.after and call.after != (await self._volumes().describe(call.volume_id)).writer:
             raise Unavailable("Late", f"volume {call.volume_id} has a newer attachment")
         await self._close_relay(call.name)
 
@@ -137,7 +144,7 @@ class ExportManager:
         """Record the export durably, then serve it."""
         if not new:
             return await self._serve(call, may_reattach=True)
-        await self._volumes.describe(call.volume_id)
+        await self._volumes().describe(call.volume_id)
         self._save_state(calls={**self._open_calls, call.name: call})
         try:
             return await self._serve(call, may_reattach=True)
@@ -246,7 +253,7 @@ class ExportManager:
 
     async def _add_export(self, call: OpenCall, shared: Disk) -> Export:
         disk: Disk = ReadOnly(shared) if call.read_only else shared
-        info = await self._volumes.describe(call.volume_id)
+        info = await self._volumes().describe(call.volume_id)
         export = Export(
             call.name,
             call.volume_id,
@@ -260,9 +267,9 @@ class ExportManager:
 
     async def _open_disk(self, call: OpenCall, *, may_reattach: bool) -> Disk:
         if call.snapshot_id:
-            return await self._volumes.view(call.volume_id, snapshot_id=call.snapshot_id)
+            return await self._volumes().view(call.volume_id, snapshot_id=call.snapshot_id)
         if call.time_us:
-            return await self._volumes.view(call.volume_id, time_us=call.time_us)
+            return await self._volumes().view(call.volume_id, time_us=call.time_us)
         for _ in range(ATTACH_ATTEMPTS):
             try:
                 return await self._attach(call, may_reattach=may_reattach)
@@ -287,7 +294,7 @@ class ExportManager:
             Unavailable: The store is unavailable, or the request is outdated.
         """
         volume_id = call.volume_id
-        spool, info = self._spool(volume_id), await self._volumes.describe(volume_id)
+        spool, info = self._spool(volume_id), await self._volumes().describe(volume_id)
         if info.owner != self._owners.get(volume_id):
             if not may_reattach:
                 raise attached_elsewhere_error(info)
@@ -304,7 +311,7 @@ class ExportManager:
                 calls={export_call.name: export_call for export_call in [*others, call]},
                 owners={**self._owners, volume_id: name},
             )
-        disk = await self._volumes.attach(volume_id, self._owners[volume_id], info.writer)
+        disk = await self._volumes().attach(volume_id, self._owners[volume_id], info.writer)
         try:
             return await resume(disk, spool)
         except BaseException:
@@ -397,7 +404,7 @@ class ExportManager:
             return
         lost: RingstackError | None = None
         try:
-            info = await self._volumes.describe(volume_id)
+            info = await self._volumes().describe(volume_id)
             if info.owner != self._owners.get(volume_id):
                 lost = attached_elsewhere_error(info)
         except NotFound as error:
@@ -444,7 +451,7 @@ class ExportManager:
         """
         writers = self._writers([volume_id])
         if not writers:
-            await self._volumes.resize(volume_id, size)
+            await self._volumes().resize(volume_id, size)
         for shared in writers:
             await shared.disk.resize(size)
 
@@ -459,7 +466,7 @@ class ExportManager:
             export.hold()
         try:
             await self.flush(volume_ids)
-            await asyncio.gather(*(self._volumes.snapshot(*pair) for pair in pairs))
+            await asyncio.gather(*(self._volumes().snapshot(*pair) for pair in pairs))
         finally:
             for export in exports:
                 export.release()

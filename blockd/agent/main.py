@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import functools
 from pathlib import Path
 
 from blockd.agent.export_manager import ExportManager
@@ -21,8 +22,7 @@ from core.rpc.mtls import Trust
 from core.runtime import daemon
 from store.cluster_store import ClusterStore
 from store.connect import connect
-from volume.contract import BLOCK_STORAGE
-from volume.manager import volumes_on
+from volume.contract import BLOCK_STORAGE, Volumes
 
 CONNECT_TIMEOUT_S = 5.0
 EXPORTS_FILE = "exports.json"
@@ -35,8 +35,15 @@ async def serve(data: Path) -> None:
     config, secrets = installation.config(), installation.secrets()
     env = RealEnv()
     cluster = connect(installation, env)
-    library = volumes_on(env, ClusterStore(cluster), installation.volume_keys)
-    volumes = library.for_service(BLOCK_STORAGE)
+
+    @functools.cache
+    def volumes() -> Volumes:
+        # The engine imports numpy, whose memory a node without exports does not need.
+        from volume.manager import volumes_on
+
+        library = volumes_on(env, ClusterStore(cluster), installation.volume_keys)
+        return library.for_service(BLOCK_STORAGE)
+
     server = NbdServer(installation.volume_sockets)
     manager = ExportManager(
         volumes,

@@ -38,7 +38,7 @@ class Node:
         self.volumes = volumes
         self.server = NbdServer(root / "nbd")
         self.host = ExportManager(
-            volumes, self.server, root / "exports.json", node="n1", key=b"key"
+            lambda: volumes, self.server, root / "exports.json", node="n1", key=b"key"
         )
 
     async def client(self, name: str) -> NbdClient:
@@ -115,7 +115,11 @@ def test_writer_replaces_the_relay_of_a_live_migration(tmp_path: Path) -> None:
     async def work(source: Node) -> None:
         target = Node(tmp_path / "target", source.volumes)
         target.host = ExportManager(
-            source.volumes, target.server, target.root / "exports.json", node="n2", key=b"key"
+            lambda: source.volumes,
+            target.server,
+            target.root / "exports.json",
+            node="n2",
+            key=b"key",
         )
         target.root.mkdir(exist_ok=True)
         port = await source.server.listen("127.0.0.1", 0, tls_settings(None))
