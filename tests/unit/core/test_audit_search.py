@@ -29,7 +29,7 @@ def write(path: Path, numbers: Iterable[int]) -> None:
 def pages(directory: Path, search: Search, limit: int, marker: str | None = "") -> list[list[int]]:
     numbers = []
     while marker is not None:
-        events, marker, _ = search_page(directory, search, limit, marker)
+        events, marker, *_ = search_page(directory, search, limit, marker)
         numbers.append([event["n"] for event in events])
     return numbers
 
