@@ -24,7 +24,7 @@ async def garbage_collector(cloud: Cloud, *, is_low: bool = True) -> AsyncIterat
     if is_low:
         cloud.fill(0, leave_bytes=FULL_RESERVE_BYTES)
     cluster = cloud.cluster.proxies[1]._links
-    task = asyncio.create_task(agent.run_forever(cluster, cluster.epoch.devices[0].node))
+    task = asyncio.create_task(agent.run_forever(cluster, lambda: True))
     try:
         yield
     finally:
