@@ -289,6 +289,7 @@ def test_login_link_works_once(cloud: RunningCloud) -> None:
     assert second.post("/console/ticket").path == "/console/ticket"
 
 
+@pytest.mark.long
 def test_displayed_bucket_commands_work(admin: ConsoleClient, cloud: RunningCloud) -> None:
     """Each command runs unmodified in a shell, and its page then shows the effect."""
     name, bucket_path = "by-command", "/console/bucket/by-command"

@@ -150,7 +150,8 @@ TARGETS = {
         "dashboard/test_browser.py dashboard/test_other_browsers.py",
     ),
     "console-flows": Target(
-        "Each console form compared with its displayed command", "dashboard/test_flows.py"
+        "Each console form compared with its displayed command",
+        "dashboard/test_flows.py dashboard/test_pages.py::test_displayed_bucket",
     ),
     "console-tasks": Target(
         "Daily tasks in Chromium, and the effect of every form field",
