@@ -19,6 +19,14 @@ from noded.backup import recovery_key
 from noded.shared_keys import Secrets, SharedKeys
 
 
+def require_may_rotate(installation: Installation) -> None:
+    """Raise Refused if high availability is off and this is not the primary node."""
+    if installation.config().cluster_listen is not None:
+        membership = Trust(installation.identity).membership()
+        if not membership.controllers:
+            controllers.require_signer(installation, membership)
+
+
 def rotate(installation: Installation, kind: str, keep_count: int = keyring.KEYS_MAX) -> int:
     """Rotate a keyring, and return the number of the key that is now active. The call blocks.
 
@@ -38,15 +46,14 @@ def rotate(installation: Installation, kind: str, keep_count: int = keyring.KEYS
             return metrics_token.rotated(secrets, env)
         return keyring.rotated(secrets, env, keep_count)
 
+    require_may_rotate(installation)
     if installation.config().cluster_listen is not None:
         membership = Trust(installation.identity).membership()
-        if not membership.controllers:
-            controllers.require_signer(installation, membership)
-        elif controllers.can_sign(installation, membership):
+        if membership.controllers and controllers.can_sign(installation, membership):
             from noded.cluster_state import sealed_keys  # Imports the database library.
 
             return max(sealed_keys.synchronize(installation, {kind: rotated})[kind])
-        else:
+        if membership.controllers:
             return _forward(installation, wire.RotateRequest(kind, keep_count))
     return max(keyring.update(installation.data / "keys" / kind, rotated))
 

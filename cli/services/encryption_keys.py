@@ -68,6 +68,7 @@ def rotate(data: Path, name: str) -> None:
         click.echo(f"key {name} has {len(rotated_key.versions)} versions now")
         return
     installation = Installation(data)
+    key_rotation.require_may_rotate(installation)
     # Raises if the cloud has never started and so has no key.
     FileMasterKeys(installation.object_keys).current()
     number = key_rotation.rotate(
