@@ -33,17 +33,17 @@ def origins_for(config: Config, reached: str) -> Origins:
     Configured public URLs take precedence. The object store is at the host that the client reached,
     unless the port shows that the client came through a forwarder that serves only the APIs.
     """
-    api, own = config.public_url or reached, object_url(config)
+    api, own_object_url = config.public_url or reached, object_url(config)
     scheme, _, authority = api.partition("://")
     host, colon, port = authority.rpartition(":")
     if not (colon and port.isdecimal()):
         host, port = authority, "443" if scheme == "https" else "80"
     if config.public_object_url:
-        return Origins(api, own)
+        return Origins(api, own_object_url)
     if int(port) != config.api_port:
-        own_parts = urlsplit(own)
+        own_parts = urlsplit(own_object_url)
         if not is_loopback(own_parts.hostname or ""):
-            return Origins(api, own)
+            return Origins(api, own_object_url)
         scheme = own_parts.scheme
     return Origins(api, f"{scheme}://{host}:{config.object_port}")
 

@@ -193,15 +193,15 @@ def rotated(secrets: Mapping[int, bytes], env: Env, keep_count: int) -> dict[int
 
     Tokens encrypted with a deleted key are rejected from then on.
     """
-    kept = dict(secrets)
-    staged = kept.pop(0, None)
+    retained = dict(secrets)
+    staged = retained.pop(0, None)
     # The previous rotation was interrupted.
-    if staged is None or staged in kept.values():
+    if staged is None or staged in retained.values():
         staged = env.random_bytes(KEY_BYTES)
-    primary = max(kept, default=0) + 1
-    for number in sorted(kept)[: max(0, len(kept) + 2 - keep_count)]:
-        del kept[number]
-    return kept | {primary: staged, 0: env.random_bytes(KEY_BYTES)}
+    primary = max(retained, default=0) + 1
+    for number in sorted(retained)[: max(0, len(retained) + 2 - keep_count)]:
+        del retained[number]
+    return retained | {primary: staged, 0: env.random_bytes(KEY_BYTES)}
 
 
 def rotate(directory: Path, env: Env, keep_count: int = KEYS_MAX) -> int:

@@ -49,12 +49,12 @@ def urls_at(site: IdentityHarness, host: str) -> set[str]:
 def test_the_catalog_names_the_address_that_the_client_reached(second: IdentityHarness) -> None:
     """A forged Host header reaches neither the cache nor the database, and a set URL stays."""
     second.run(mark_default_endpoints(second.authority, second.plan, FIRST))
-    own = {"http://10.0.0.2:5002/identity", f"http://10.0.0.2:8082{ACCOUNT}"}
+    own_urls = {"http://10.0.0.2:5002/identity", f"http://10.0.0.2:8082{ACCOUNT}"}
     assert urls_at(second, "evil.test:5002") == {
-        url.replace("10.0.0.2", "evil.test") for url in own
+        url.replace("10.0.0.2", "evil.test") for url in own_urls
     }
-    assert urls_at(second, "10.0.0.2:5002") == own
-    assert urls_at(second, "evil.test/$(user_id)s") == own
+    assert urls_at(second, "10.0.0.2:5002") == own_urls
+    assert urls_at(second, "evil.test/$(user_id)s") == own_urls
 
     endpoints = second.admin("GET", "/v3/endpoints").body["endpoints"]
     assert not any(DEFAULT_URL in endpoint for endpoint in endpoints)
@@ -63,11 +63,11 @@ def test_the_catalog_names_the_address_that_the_client_reached(second: IdentityH
     )
     body = {"endpoint": {"name": "renamed", DEFAULT_URL: "forged"}}
     second.call("PATCH", renamed, body, token=second.token("admin"), headers={"Host": "evil.test"})
-    assert urls_at(second, "10.0.0.2:5002") == own
+    assert urls_at(second, "10.0.0.2:5002") == own_urls
 
     second.admin("PATCH", pinned, {"endpoint": {"url": "http://cloud.test:5000/identity"}})
     second.run(mark_default_endpoints(second.authority, second.plan, FIRST))
-    assert urls_at(second, "10.0.0.2:5002") == {*own, "http://cloud.test:5000/identity"}
+    assert urls_at(second, "10.0.0.2:5002") == {*own_urls, "http://cloud.test:5000/identity"}
 
 
 def test_a_public_url_applies_on_all_nodes_until_it_is_removed(second: IdentityHarness) -> None:
