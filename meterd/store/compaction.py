@@ -16,7 +16,7 @@ from core.env import Env
 from core.errors import RingstackError
 from meterd.store.block import BlockWriter
 from meterd.store.head import Head
-from meterd.store.journal import CONTAINER, LOG, Journal, entry_name
+from meterd.store.journal import CONTAINER, Journal
 from meterd.store.manifest import BlockRef, Manifest, Run
 from meterd.store.merging import (
     Part,
@@ -29,6 +29,7 @@ from meterd.store.merging import (
 from meterd.store.reader import BlockReader, ChunkRef, Columns, MetricLocation, decode_chunk
 from store.concurrent import map_concurrently
 from volume.objects import Objects
+from volume.shared_log import LOG, entry_name
 
 log = logging.getLogger("ringstack.meter")
 

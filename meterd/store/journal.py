@@ -1,13 +1,8 @@
 """The log and manifest of the point store, consistent across all processes.
 
 `append` returns once the entry is durable and visible. A view includes every entry whose `append`
-returned, in any process, before the view was requested. Entries are numbered without gaps, and each
-name is written once. The newest entry is never deleted, so one listing after the last known entry
-shows whether newer entries exist.
-
-A process that was paused may write an entry under a number that other processes already used and
-deleted. It detects this because the manifest covers that number, and writes the entry again.
-Readers detect such an entry in the same way.
+returned, in any process, before the view was requested. `volume.shared_log` has the protocol.
+Writing an entry twice is harmless, so a writer that is unsure of the outcome writes it again.
 """
 
 from __future__ import annotations
@@ -19,30 +14,21 @@ from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 from core.env import Env
-from core.errors import Corrupt, NotFound, PreconditionFailed, RingstackError, copy_error
+from core.errors import Corrupt, RingstackError, copy_error
 from meterd.store import entry as entries
 from meterd.store import manifest as manifests
 from meterd.store.entry import Entry, MetricPoints
 from meterd.store.head import Head, Recent, recent_of
 from meterd.store.manifest import Manifest, Run
-from store.concurrent import map_concurrently
-from volume.objects import DATA_MARK, Objects, VolumeObject
+from volume.objects import Objects
+from volume.shared_log import AppendResult, SharedLog
 
 log = logging.getLogger("ringstack.meter")
 
 CONTAINER = "points"
-LOG = "log/"
-MANIFEST = "manifest"
 NONCE_BYTES = 8
 ENTRY_POINTS_MAX = 50_000  # Total over the writers that share one entry.
-LIST_PAGE_SIZE = 32  # About 50 MB if all entries have the maximum size.
-CONCURRENT_READS = 16
 NO_ENTRY = Entry(0, (), ())
-
-
-def entry_name(number: int) -> str:
-    """Return the object name of a log entry. Names sort in numeric order."""
-    return f"{LOG}{number:012x}"
 
 
 class View(NamedTuple):
@@ -73,35 +59,73 @@ class _PendingAppend:
         self.error: RingstackError | None = None
 
 
+class _Replica:
+    """The manifest, and the points of the log entries that its blocks do not cover."""
+
+    def __init__(self) -> None:
+        self.manifest = Manifest()
+        self.heads = [Head(0)]
+        # Number of the last view that was requested before the latest catch-up started.
+        self.reads_completed = 0
+
+    @property
+    def last(self) -> int:
+        return self.heads[-1].last
+
+    @property
+    def covered(self) -> int:
+        return self.manifest.covered
+
+    def decode_entry(self, name: str, body: bytes) -> Entry:
+        return entries.decode(body, name)
+
+    def replace_damaged(self, error: Corrupt) -> Entry:
+        """Treat a damaged entry as empty, so that it does not block the log forever."""
+        log.error("points were lost because a log entry is damaged: %s", error.message)
+        return NO_ENTRY
+
+    def apply(self, entry: Entry) -> None:
+        self.heads[-1].add(entry)
+
+    def adopt_manifest(self, body: bytes) -> None:
+        """Switch to a manifest, and drop the in-memory points that its blocks now contain.
+
+        Blocks written by another process may cover only part of a head. All heads are then dropped,
+        and the log entries that the blocks do not cover are read again.
+        """
+        self.manifest = manifests.decode(body)
+        self.heads = [head for head in self.heads if head.last > self.covered]
+        if not self.heads or self.heads[0].after < self.covered:
+            self.heads = [Head(self.covered)]
+            self.reads_completed = 0
+
+
 class Journal:
     """One process's handle on the log."""
 
     def __init__(self, env: Env, objects: Objects) -> None:
         self._env = env
-        self._objects = objects
-        self._current = TaggedManifest(Manifest(), "")
-        self._heads = [Head(0)]
+        self._replica = _Replica()
+        self._log = SharedLog(objects, CONTAINER, self._replica)
         self._lock = asyncio.Lock()
         self._waiting: list[_PendingAppend] = []
         self._reads_requested = 0  # Number of views requested so far.
-        # Number of the last view that was requested before the latest catch-up started.
-        self._reads_completed = 0
 
     @property
     def heads(self) -> Sequence[Head]:
         """In-memory copies of the log entries not yet written to blocks, oldest first."""
-        return self._heads
+        return self._replica.heads
 
     @property
-    def _last(self) -> int:
-        return self._heads[-1].last
+    def _current(self) -> TaggedManifest:
+        return TaggedManifest(self._replica.manifest, self._log.tag)
 
     # -- Reading ----------------------------------------------------------------------------------
 
     async def view(self, keys: Collection[bytes]) -> View:
         """Return an up-to-date view of the given metrics, or raise Unavailable."""
         async with self._up_to_date():
-            return View(self._current.manifest.runs, recent_of(self._heads, keys))
+            return View(self._replica.manifest.runs, recent_of(self.heads, keys))
 
     async def keys_after(self, key: bytes, limit: int) -> tuple[View, list[bytes]]:
         """Return a snapshot of the store and the next metric keys that have points in the log.
@@ -111,9 +135,9 @@ class Journal:
         """
         async with self._up_to_date():
             keys = sorted(
-                {metric_key for head in self._heads for metric_key in head.keys_after(key, limit)}
+                {metric_key for head in self.heads for metric_key in head.keys_after(key, limit)}
             )[:limit]
-            return View(self._current.manifest.runs, recent_of(self._heads, keys)), keys
+            return View(self._replica.manifest.runs, recent_of(self.heads, keys)), keys
 
     @asynccontextmanager
     async def _up_to_date(self) -> AsyncIterator[None]:
@@ -125,43 +149,17 @@ class Journal:
         self._reads_requested += 1
         number = self._reads_requested
         async with self._lock:
-            if self._reads_completed < number:
+            if self._replica.reads_completed < number:
                 last_requested = self._reads_requested
                 await self._catch_up()
-                self._reads_completed = last_requested
+                self._replica.reads_completed = last_requested
             yield
 
     async def _catch_up(self) -> None:
         """Read the entries that other processes have appended."""
-        if not self._current.tag:
+        if not self._log.tag:
             await self._refresh()
-        while True:
-            last = self._last
-            names = await self._objects.names(CONTAINER, LOG, entry_name(last), LIST_PAGE_SIZE)
-            if not names:
-                return
-            loaded = await map_concurrently(names, self._read, concurrency=CONCURRENT_READS)
-            await self._refresh()
-            for name, entry in zip(names, loaded, strict=True):
-                if entry is not None and name == entry_name(self._last + 1):
-                    self._heads[-1].add(entry)
-            if self._last == last:
-                raise Corrupt("LostEntry", f"{entry_name(last + 1)} is missing from the log")
-
-    async def _read(self, name: str) -> Entry | None:
-        """Read an entry, or return None if it was deleted.
-
-        A damaged entry is treated as empty, so that it does not block the log forever.
-        """
-        for _ in range(2):
-            try:
-                piece = await self._objects.find(CONTAINER, name)
-                return entries.decode(await self._objects.read(piece, 0, piece.size), name)
-            except NotFound:
-                return None
-            except Corrupt as error:
-                log.error("points were lost because a log entry is damaged: %s", error.message)
-        return NO_ENTRY
+        await self._log.catch_up()
 
     # -- Writing ----------------------------------------------------------------------------------
 
@@ -207,25 +205,17 @@ class Journal:
         written = tuple(metric for change in group for metric in change.written)
         entry = Entry(self._env.wall_us(), deleted, written)
         body = entries.encode(entry, self._env.random_bytes(NONCE_BYTES))
-        if not self._current.tag:
+        if not self._log.tag:
             await self._catch_up()
         while True:
-            number = self._last + 1
-            try:
-                await self._objects.add(CONTAINER, entry_name(number), body, DATA_MARK)
-            # Another process or an earlier attempt took this number. Writing the entry twice is
-            # harmless.
-            except PreconditionFailed:
-                await self._catch_up()
-                continue
-            await self._refresh()
-            if self._current.manifest.covered >= number:
-                continue
-            if self._last == number - 1:
-                self._heads[-1].add(entry)
+            number = self._replica.last + 1
+            result = await self._log.append(number, body)
+            if result is AppendResult.WRITTEN and self._replica.last == number - 1:
+                self._replica.apply(entry)
             else:
                 await self._catch_up()
-            return
+            if result is AppendResult.WRITTEN:
+                return
 
     # -- Manifest ---------------------------------------------------------------------------------
 
@@ -242,11 +232,11 @@ class Journal:
         because later entries go to a newer head. Return None if the log is empty.
         """
         async with self._up_to_date():
-            if len(self._heads) == 1:
-                if not self._heads[0].entries:
+            if len(self.heads) == 1:
+                if not self.heads[0].entries:
                     return None
-                self._heads.append(Head(self._last))
-            return self._current, self._heads[0]
+                self._replica.heads.append(Head(self._replica.last))
+            return self._current, self.heads[0]
 
     async def swap_manifest(self, replacement: Manifest, tag: str) -> bool:
         """Replace the manifest if its tag is still `tag`, and return whether it succeeded.
@@ -255,46 +245,10 @@ class Journal:
             Unavailable: The outcome is unknown.
         """
         async with self._lock:
-            try:
-                await self._objects.swap(CONTAINER, MANIFEST, manifests.encode(replacement), tag)
-            except PreconditionFailed:
-                log.info("another process changed the point store manifest")
+            await self._log.swap_manifest(manifests.encode(replacement), tag)
             await self._refresh()
-            return self._current.manifest == replacement
+            return self._replica.manifest == replacement
 
     async def _refresh(self) -> None:
-        """Reload the manifest if it has changed."""
-        while True:
-            piece = await self._find_manifest()
-            if piece.tag == self._current.tag:
-                return
-            try:
-                body = await self._objects.read(piece, 0, piece.size)
-            except NotFound:
-                continue  # The manifest was replaced after the lookup.
-            self._adopt_manifest(TaggedManifest(manifests.decode(body), piece.tag))
-            return
-
-    async def _find_manifest(self) -> VolumeObject:
-        try:
-            return await self._objects.find(CONTAINER, MANIFEST)
-        except NotFound:
-            await self._objects.create_container(CONTAINER, None)
-        try:
-            await self._objects.add(CONTAINER, MANIFEST, manifests.encode(Manifest()), "state")
-        except PreconditionFailed:
-            log.debug("another process created the manifest first")
-        return await self._objects.find(CONTAINER, MANIFEST)
-
-    def _adopt_manifest(self, current: TaggedManifest) -> None:
-        """Switch to a manifest, and drop the in-memory points that its blocks now contain.
-
-        Blocks written by another process may cover only part of a head. All heads are then dropped,
-        and the log entries that the blocks do not cover are read again.
-        """
-        self._current = current
-        covered = current.manifest.covered
-        self._heads = [head for head in self._heads if head.last > covered]
-        if not self._heads or self._heads[0].after < covered:
-            self._heads = [Head(covered)]
-            self._reads_completed = 0
+        """Reload the manifest if it has changed. The first call creates the log."""
+        await self._log.create(manifests.encode(Manifest()))
