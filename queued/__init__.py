@@ -1,0 +1,1 @@
+"""The queue service: one message engine on the ring, with the SQS, SNS and Zaqar APIs."""

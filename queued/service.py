@@ -1,0 +1,177 @@
+"""The projects that one queue daemon serves, and their background maintenance.
+
+Each project has an owner among the running nodes, to which the other nodes forward its requests.
+Ownership only avoids contention for the log. Any node may serve any project without harm.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Protocol
+
+from core.env import Env
+from core.errors import RingstackError
+from core.http.message import Request
+from core.jump_safe_clock import JUMP_CONFIRM_S, JumpSafeClock
+from core.settings.queue import QueueSettings
+from proxy.encryption.master_keys import MasterKeys
+from queued.engine import messages
+from queued.engine.records import Entry
+from queued.engine.transaction import Transaction
+from queued.storage.compaction import Compactor
+from queued.storage.payload_cache import PayloadCache
+from queued.storage.project import Project
+from queued.storage.project_log import Backend
+from queued.throttle import Throttle
+from store.concurrent import map_concurrently
+from volume.objects import Objects
+
+log = logging.getLogger("ringstack.queue")
+
+MAINTENANCE_INTERVAL_S = 5.0
+UNLOAD_AFTER_S = 60.0  # For an unused project that has no log, or that another node owns.
+CONCURRENT_PROJECTS = 4
+LIST_PAGE_SIZE = 1000
+SERVE_LOCALLY = "serve_locally"  # A key of `Request.context`: the request must not be forwarded.
+
+
+class OwnedElsewhere(Exception):
+    """Another node owns the project. An API lets this propagate, and the daemon forwards."""
+
+    def __init__(self, node: str) -> None:
+        super().__init__(node)
+        self.node = node
+
+
+class Worker(Protocol):
+    """Background work on projects, such as the delivery to subscribers."""
+
+    def on_commit(self, project: Project, entry: Entry) -> None:
+        """React to an entry that this process has committed, without blocking or raising."""
+        ...
+
+    async def maintain(self, project: Project) -> None:
+        """Resume or start the work of a project that this node owns. It runs periodically."""
+        ...
+
+    def close(self) -> None:
+        """Cancel all work."""
+        ...
+
+
+class QueueService:
+    """The state of one queue daemon, all of which can be rebuilt from the ring.
+
+    `objects` must store in `project_log.ACCOUNT`. `owner_of` returns the name of the node that owns
+    a project, or an empty string for this node.
+    """
+
+    def __init__(
+        self,
+        env: Env,
+        objects: Objects,
+        masters: MasterKeys,
+        settings: QueueSettings,
+        owner_of: Callable[[str], str] = lambda _: "",
+    ) -> None:
+        self._started_s = asyncio.get_running_loop().time()
+        clock = JumpSafeClock(env.wall_us(), self._started_s)
+        self.backend = Backend(env, objects, masters, settings, clock, PayloadCache())
+        self.env = env
+        self.settings = settings
+        self.owner_of = owner_of
+        self.throttle = Throttle(settings)
+        self.workers: list[Worker] = []
+        self.projects: dict[str, Project] = {}  # The loaded projects, by ID.
+        self._compactors: dict[str, Compactor] = {}
+
+    def project(self, project_id: str) -> Project:
+        """Return a project, whichever node owns it. Its log is created by its first change."""
+        project = self.projects.get(project_id)
+        if project is None:
+            project = self.projects[project_id] = Project(self.backend, project_id, self._notify)
+            self._compactors[project_id] = Compactor(project)
+        return project
+
+    def project_for(self, request: Request, project_id: str) -> Project:
+        """Return the project that a request addresses. Call this before any side effect.
+
+        Raises:
+            OwnedElsewhere: The request should be forwarded to the project's owner.
+        """
+        if not request.context.get(SERVE_LOCALLY) and (node := self.owner_of(project_id)):
+            raise OwnedElsewhere(node)
+        return self.project(project_id)
+
+    async def maintain_forever(self) -> None:
+        """Run `maintain` periodically."""
+        while True:
+            try:
+                await self.maintain()
+            except RingstackError as error:
+                log.warning("could not list the projects that have queues: %s", error.message)
+            await asyncio.sleep(MAINTENANCE_INTERVAL_S)
+
+    async def maintain(self) -> None:
+        """Expire messages, compact logs and resume the workers in the projects that this node owns.
+
+        Raises:
+            Unavailable: The projects cannot be listed.
+        """
+        self.throttle.forget_idle()
+        owned = [name for name in await self.stored_projects() if not self.owner_of(name)]
+        unload_before_s = asyncio.get_running_loop().time() - UNLOAD_AFTER_S
+        for project_id in sorted(self.projects.keys() - set(owned)):
+            project = self.projects[project_id]
+            if project.is_idle and project.used_s < unload_before_s:
+                del self.projects[project_id], self._compactors[project_id]
+        await map_concurrently(owned, self._maintain_project, concurrency=CONCURRENT_PROJECTS)
+
+    async def stored_projects(self) -> list[str]:
+        """Return the IDs of the projects that have a log, or raise Unavailable."""
+        project_ids: list[str] = []
+        while True:
+            after = project_ids[-1] if project_ids else ""
+            page = await self.backend.objects.volumes(after, LIST_PAGE_SIZE)
+            project_ids += page
+            if len(page) < LIST_PAGE_SIZE:
+                return project_ids
+
+    def close(self) -> None:
+        """Stop the workers and fail the operations in progress."""
+        for worker in self.workers:
+            worker.close()
+        for project in self.projects.values():
+            project.close()
+
+    def _notify(self, project: Project, entry: Entry) -> None:
+        for worker in self.workers:
+            worker.on_commit(project, entry)
+
+    async def _maintain_project(self, project_id: str) -> None:
+        project = self.project(project_id)
+        try:
+            while await project.run(self._expire):
+                pass
+            async with project.log.lock:
+                project.log.state.forget_expired(project.log.now_ms())
+            for worker in self.workers:
+                await worker.maintain(project)
+            await self._compactors[project_id].run_pass()
+        except RingstackError as error:
+            log.warning("maintenance of project %s failed: %s", project_id, error.message)
+
+    def _expire(self, transaction: Transaction) -> bool:
+        """Delete expired messages, and return True if more may remain."""
+        state = transaction.state
+        uptime_s = asyncio.get_running_loop().time() - self._started_s
+        if uptime_s < JUMP_CONFIRM_S < (transaction.now_ms - state.time_ms) / 1000:
+            return False  # The node may have started with a wrong clock.
+        count_before = state.message_count
+        for queue in state.queues.values():
+            if transaction.is_full:
+                break
+            messages.expire(transaction, queue)
+        return count_before - state.message_count >= messages.REMOVALS_MAX
