@@ -1,0 +1,139 @@
+"""RPC client of the queue daemon, for relays and for the other daemons of this cloud.
+
+All calls share one connection. The first connection makes the supervisor start the daemon.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import msgspec
+
+from core.env import Env
+from core.errors import Unavailable
+from core.http.client import Reply
+from core.http.message import Request, Response
+from core.installation import Installation
+from core.rpc import queue_wire as wire
+from core.rpc.frame import Frame
+from core.rpc.link import Link
+
+DAEMON = "queued"
+CONNECT_TIMEOUT_S = 15.0  # Allows for the start of the daemon on a busy machine.
+TIMEOUT_S = 50.0  # Allows for a long poll of 20 s and for slow storage.
+
+
+class NotSent(Unavailable):
+    """The request did not reach a queue daemon, so it had no effect."""
+
+    def __init__(self) -> None:
+        super().__init__("NotSent", "The queue service cannot be reached. Retry the request.")
+
+
+class QueueClient:
+    """A client of one queue daemon. It connects on the first call.
+
+    Cancelling a call also cancels it in the daemon. The methods raise `NotSent` if the request had
+    no effect, and another `Unavailable` if its outcome is unknown.
+    """
+
+    def __init__(self, link: Link, connect_timeout_s: float = CONNECT_TIMEOUT_S) -> None:
+        self.link = link
+        self._connect_timeout_s = connect_timeout_s
+
+    @classmethod
+    def local(cls, env: Env, installation: Installation) -> QueueClient:
+        """Return a client of this node's daemon, which serves every project of the cloud."""
+        return cls(Link(env, installation.socket(DAEMON), installation.secrets().cluster_key))
+
+    def close(self) -> None:
+        """Close the connection."""
+        self.link.close()
+
+    async def call(
+        self, path: str, body: Any = None, *, method: str = "POST", timeout_s: float = TIMEOUT_S
+    ) -> Reply:
+        """Call the internal API. A `body` that is not bytes is encoded as JSON."""
+        if not isinstance(body, bytes):
+            body = b"" if body is None else msgspec.json.encode(body)
+        path, _, query = path.partition("?")
+        head = wire.CallHead(wire.INTERNAL, method, path, query)
+        return reply_of(await self.send(head, body, timeout_s))
+
+    async def relay(self, api: str, request: Request, body: bytes, prefix: str = "") -> Response:
+        """Pass a client's request to a public API, which authenticates the client.
+
+        `prefix` is the part of `request.path` that selects the API.
+        """
+        assert api != wire.INTERNAL
+        head = wire.CallHead(
+            api,
+            request.method,
+            request.path,
+            request.query,
+            request.headers,
+            request.scheme,
+            request.peer,
+            request.tls_version,
+            request.context.get("id", ""),
+            prefix,
+        )
+        return await self.send(head, body)
+
+    async def send(
+        self, head: wire.CallHead, body: bytes, timeout_s: float = TIMEOUT_S
+    ) -> Response:
+        """Send one call, and return its response with a body of bytes."""
+        link = self.link
+        if not link.up and not await link.wait_up(min(timeout_s, self._connect_timeout_s)):
+            raise NotSent
+        frame = await self._round_trip(wire.CALL, wire.encode(head), body, timeout_s)
+        reply, data = wire.decode_reply(frame.head), bytes(frame.body)
+        while len(data) < reply.size:
+            try:
+                rest = await self._round_trip(wire.REST, wire.encode(frame.call), b"", timeout_s)
+            except NotSent:
+                raise _unknown_outcome() from None
+            data += rest.body
+        return Response(reply.status, reply.headers, data)
+
+    async def _round_trip(
+        self, operation: int, head: bytes, body: bytes, timeout_s: float
+    ) -> Frame:
+        loop, link = asyncio.get_running_loop(), self.link
+        future: asyncio.Future[Frame | None] = loop.create_future()
+
+        def finish(frame: Frame | None) -> None:
+            if not future.done():
+                future.set_result(frame)
+
+        number = link.call(operation, 0, head, body, finish)
+        if future.done():  # The link is down or clogged.
+            raise NotSent
+        timer, frame = loop.call_later(timeout_s, finish, None), None
+        try:
+            frame = await future
+        finally:
+            timer.cancel()
+            if frame is None:
+                link.abandon(number)
+                link.abandon(link.call(wire.CANCEL, 0, wire.encode(number), b"", finish))
+        if frame is not None and frame.status == wire.NOT_SERVED:
+            raise NotSent
+        if frame is None or frame.status != wire.OK:
+            raise _unknown_outcome()
+        return frame
+
+
+def reply_of(response: Response) -> Reply:
+    """Convert a response with a body of bytes to the type that HTTP clients return."""
+    assert isinstance(response.body, bytes)
+    headers = {name.lower(): value for name, value in response.headers}
+    return Reply(response.status, headers, response.body)
+
+
+def _unknown_outcome() -> Unavailable:
+    return Unavailable(
+        "NoAnswer", "The queue service did not respond. The request may have taken effect."
+    )
