@@ -75,7 +75,7 @@ class RpcAuthenticator:
             return caller_of(identity)
         rules = await self._link.access_rules(identity.application_credential_id)
         return caller_of(identity)._replace(
-            access_rules_allow=partial(permits, rules, SERVICE_TYPE)
+            access_rules_allow=partial(permits, rules, SERVICE_TYPE), access_rules=rules
         )
 
     async def domain_of(self, account: str) -> str:

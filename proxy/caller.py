@@ -7,9 +7,10 @@ owns every account. System-scoped readers may read every account.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
+from core.auth.access_rules import AccessRule
 from core.auth.identity import Identity as Verified
 from core.auth.key_scope import OPERATOR_ROLES, READER_ROLES
 from proxy.access.principal import ACCOUNT_PREFIX, Principal
@@ -53,6 +54,7 @@ class Identity(NamedTuple):
     access_rules_allow: Callable[[str, str], bool] | None = None
     iam: IamAttributes = NO_IAM_ATTRIBUTES
     key_buckets: tuple[str, ...] | None = None
+    access_rules: Sequence[AccessRule] | None = None  # For services other than the object store.
 
     @property
     def principal(self) -> Principal:

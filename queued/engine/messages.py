@@ -209,6 +209,9 @@ def move_to_dead_letters(transaction: Transaction, message: Message, target: Que
     moved = replace(
         message, queue=target.name, source_queue=message.queue, hold=0, visible_ms=now_ms
     )
+    source = transaction.state.queues.get(message.queue)
+    if source is not None and source.dead_letter_ttl_s:
+        moved = replace(moved, expires_ms=now_ms + source.dead_letter_ttl_s * 1000)
     if target.fifo:
         origin = message.origin or message.sequence
         moved = replace(moved, sequence=transaction.next_number(), origin=origin, sent_ms=now_ms)

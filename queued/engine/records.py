@@ -23,6 +23,8 @@ class Queue(msgspec.Struct, frozen=True, omit_defaults=True):
             the message has been received `max_receive_count` times.
         attributes: SQS attributes that the engine does not interpret, such as `Policy`.
         metadata: Zaqar's metadata, as the text of a JSON object.
+        dead_letter_ttl_s: The lifetime that a message gets when it moves to the dead-letter queue,
+            or 0 if it keeps its own.
     """
 
     name: str
@@ -41,6 +43,7 @@ class Queue(msgspec.Struct, frozen=True, omit_defaults=True):
     attributes: dict[str, str] = {}
     tags: dict[str, str] = {}
     metadata: str = "{}"
+    dead_letter_ttl_s: int = 0
 
     @property
     def hidden(self) -> bool:
