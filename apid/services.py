@@ -54,6 +54,7 @@ class ServiceEntry(NamedTuple):
 SERVICES = (
     ServiceEntry("identity", "authd", optional=False, version_table="identity_version"),
     ServiceEntry("iam", "apid.iam", optional=False),
+    ServiceEntry("messaging", "apid.messaging", daemon="queued"),
     ServiceEntry("image", "imaged", version_table="image_version"),
     ServiceEntry(
         "block-storage",

@@ -26,6 +26,7 @@ from core.settings.image import ImageSettings
 from core.settings.log import LogSettings
 from core.settings.metrics import MetricsSettings
 from core.settings.network import NetworkSettings
+from core.settings.queue import QueueSettings
 from core.settings.smtp import SmtpSettings
 
 CONFIG = "config.json"
@@ -114,6 +115,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     block_storage: BlockStorageSettings = BlockStorageSettings()
     compute: ComputeSettings = ComputeSettings()
     network: NetworkSettings = NetworkSettings()
+    queue: QueueSettings = QueueSettings()
     smtp: SmtpSettings = SmtpSettings()
     has_settings_file: bool = False
     from_environment: tuple[str, ...] = ()
@@ -132,6 +134,11 @@ def host_of(config: Config) -> str:
 def has_telemetry(config: Config) -> bool:
     """Return True if the daemons of this machine report to the telemetry service."""
     return "telemetry" not in config.without
+
+
+def has_queues(config: Config) -> bool:
+    """Return True if this machine runs the queue service."""
+    return "messaging" not in config.without
 
 
 def api_url(config: Config) -> str:

@@ -15,12 +15,14 @@ from blockd.agent import wire as block_wire
 from core.auth import identity_wire
 from core.env import Env
 from core.errors import Forbidden, Refused, RingstackError, Unavailable, describe
-from core.installation import Installation
-from core.rpc import service_wire
+from core.installation import Installation, has_queues
+from core.rpc import queue_wire, service_wire
 from core.rpc.frame import Frame
 from core.rpc.link import LOST, FrameServer, Link, ServerConnection
 from core.rpc.membership import Member
 from core.rpc.mtls import AUTHORITY, AUTHORITY_KEY, MEMBERSHIP_FILE, Trust
+from core.rpc.queue_client import DAEMON, NotSent, QueueClient
+from core.rpc.queue_server import QueueCalls
 from noded import controllers, key_rotation, wire
 from noded.format_agreement import promise
 from noded.gossip import accept_membership
@@ -60,6 +62,8 @@ class NodeServer:
         key = installation.secrets().cluster_key
         self._identity = Link(env, installation.api_socket, key)
         self._block = Link(env, installation.block_socket, key)
+        self._queues = QueueClient(Link(env, installation.socket(DAEMON), key), REQUEST_S)
+        self._queue_calls = QueueCalls(self._relay_queue_call)
         self.frames = FrameServer(
             env,
             key,
@@ -111,6 +115,8 @@ class NodeServer:
             _spawn(self._relay_request(connection, call), self._relays)
         elif call.operation in block_wire.OPERATIONS:
             _spawn(self._relay_block(connection, call), self._relays)
+        elif call.operation in queue_wire.OPERATIONS:
+            self._queue_calls.handle(connection, call)
         elif call.operation == wire.PROBE:
             _spawn(self._probe(connection, call), self._relays)
         elif call.operation == wire.REPAIR:
@@ -183,6 +189,14 @@ class NodeServer:
         """Relay a call to the block daemon, first waiting in case it is starting."""
         await self._block.wait_up(BLOCK_S)
         self._relay(connection, call, self._block, LOST)
+
+    async def _relay_queue_call(
+        self, head: queue_wire.CallHead, body: bytes
+    ) -> tuple[queue_wire.ReplyHead, bytes]:
+        """Relay another node's call to the local queue daemon, which must not forward it again."""
+        if not has_queues(self._config):
+            raise NotSent
+        return await self._queues.exchange(msgspec.structs.replace(head, is_forwarded=True), body)
 
     async def _relay_request(self, connection: ServerConnection, call: Frame) -> None:
         """Relay a request to the local API process or a host agent.

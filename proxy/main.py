@@ -20,11 +20,12 @@ from core.auth.keyring import load_when_ready
 from core.http.forwarded import TrustedProxies
 from core.http.server import HttpServer
 from core.http.server_certificate import tls_context
-from core.installation import Config, Installation, Secrets, has_telemetry
+from core.installation import Config, Installation, Secrets, has_queues, has_telemetry
 from core.observability.log import AccessLog
 from core.observability.metric_catalog import RECORD_CACHE_HITS, RECORD_CACHE_SIZE
 from core.observability.metrics import Metrics
 from core.real import RealEnv
+from core.rpc.queue_client import QueueClient
 from core.rpc.service_client import ServiceLink
 from core.runtime import daemon
 from proxy import expirer
@@ -34,6 +35,7 @@ from proxy.encryption.bucket_default import BucketEncryption
 from proxy.encryption.master_keys import FileMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.iam_relay import IamRelay
+from proxy.queue_routing import start_daemon_when_needed
 from proxy.quota import Quotas
 from proxy.router import Router
 from proxy.s3 import storage_class
@@ -72,6 +74,7 @@ async def serve(data: Path, number: int) -> None:
     identity.follow_service(installation)
     identity.start()
     masters = FileMasterKeys(installation.object_keys)
+    queues = QueueClient.local(env, installation) if has_queues(config) else None
     archiving = ArchivingStore(store, env, propagation_s=CACHE_S)
     encrypted = EncryptedStore(
         archiving,
@@ -92,7 +95,7 @@ async def serve(data: Path, number: int) -> None:
         is_healthy=cluster.is_mostly_reachable,
         cached=store.cached,
     )
-    router.relay = IamRelay(api)
+    router.relay, router.queues = IamRelay(api), queues
     server = HttpServer(
         router.handle, tls=tls_context(config), proxies=TrustedProxies(config.trusted_proxies)
     )
@@ -111,6 +114,8 @@ async def serve(data: Path, number: int) -> None:
         tasks.append(asyncio.create_task(router.traffic.report_forever(send)))
     if number == 0:
         tasks.append(asyncio.create_task(expirer.run_forever(cluster, store, config.node)))
+    if number == 0 and queues is not None:
+        tasks.append(asyncio.create_task(start_daemon_when_needed(store, queues)))
     daemon.report_ready({"http": port, "metrics": metrics_port})
     await daemon.wait_for_signal(asyncio.Event())
     for task in tasks:
@@ -124,6 +129,8 @@ async def serve(data: Path, number: int) -> None:
     access.flush()
     identity.close()
     api.close()
+    if queues is not None:
+        queues.close()
     cluster.close()
 
 

@@ -3,13 +3,14 @@
 Each request is given an ID, routed and counted. The ID is returned as X-Trans-Id and
 x-amz-request-id, and written to the access log.
 
-Requests signed for IAM or STS go to those services, and other requests with S3 authorization go to
-S3. Of the rest, Swift paths go to Swift, and all others to S3.
+Requests signed for IAM, STS, SQS or SNS go to those services, and other requests with S3
+authorization go to S3. Of the rest, Swift paths go to Swift, and all others to S3.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Protocol
 from urllib.parse import urlsplit
 
@@ -19,8 +20,11 @@ from core.http.server import Request, Response
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
 from core.observability.request_scope import ACTOR, RELAYED, Actor
+from core.rpc.queue_client import QueueClient
+from core.rpc.queue_relay import relay
 from proxy.audit import OPERATION, record_marked
 from proxy.iam_relay import service_of
+from proxy.queue_routing import queue_api_of
 from proxy.s3.app import add_request_id
 from proxy.traffic import Traffic
 
@@ -63,6 +67,7 @@ class Router:
         self._s3 = s3
         self._swift = swift
         self.relay: ApiHandler | None = None  # Handler for IAM and STS requests.
+        self.queues: QueueClient | None = None  # For SQS and SNS requests.
         # Serves some S3 reads from memory, given the request and the time. See `ShortPath`.
         self.short_path: Callable[[Request, int], Response | None] | None = None
         self.traffic = Traffic(env)
@@ -73,6 +78,8 @@ class Router:
         self._assign_id(request, self._env.wall_us())
         if self._public_host and request.headers.get(b"host") == self._public_host:
             request.scheme = self._public_scheme
+        if self.queues is not None and (api := queue_api_of(request)):
+            return await self._recorder.handle(api, partial(relay, self.queues, api, ""), request)
         name, handler = ("swift", self._swift) if is_swift(request) else ("s3", self._s3)
         if self.relay is not None and (service := service_of(request)):
             name, handler = service, self.relay

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from core.env import Env
-from core.errors import RingstackError
+from core.errors import RingstackError, Unavailable
+from core.http.client import Reply
 from core.http.message import Request
 from core.jump_safe_clock import JUMP_CONFIRM_S, JumpSafeClock
 from core.settings.queue import QueueSettings
@@ -61,6 +62,10 @@ class Worker(Protocol):
         ...
 
 
+async def _without_server(path: str, _body: object) -> Reply:
+    raise Unavailable("NoServer", f"Cannot call {path}, because the daemon has no server.")
+
+
 class QueueService:
     """The state of one queue daemon, all of which can be rebuilt from the ring.
 
@@ -82,6 +87,8 @@ class QueueService:
         self.env = env
         self.settings = settings
         self.owner_of = owner_of
+        # Posts a document to a path of the internal API, on the addressed project's owner.
+        self.call_internal: Callable[[str, object], Awaitable[Reply]] = _without_server
         self.throttle = Throttle(settings)
         self.workers: list[Worker] = []
         self.projects: dict[str, Project] = {}  # The loaded projects, by ID.

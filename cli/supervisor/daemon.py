@@ -62,6 +62,8 @@ class DaemonSpec(NamedTuple):
         is_optional: If True, the node starts even if this daemon fails to start.
         stop_timeout_s: The time between SIGTERM and SIGKILL, if it exceeds `STOP_TIMEOUT_S`.
         database: The database URL, if the daemon must restart when the URL changes.
+        on_demand: If True, the supervisor holds the daemon's Unix socket, and starts the daemon at
+            the first connection. Until then, the daemon is not listed in the state file.
     """
 
     name: str
@@ -79,6 +81,7 @@ class DaemonSpec(NamedTuple):
     is_optional: bool = False
     stop_timeout_s: float = 0.0
     database: str = ""
+    on_demand: bool = False
 
 
 class Daemon:

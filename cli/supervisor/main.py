@@ -28,7 +28,7 @@ import msgspec
 from apid.services import COMPUTE, SERVICES, runs_guests
 from cli.cloud import compute_prerequisites
 from cli.cloud.metrics_port import open_metrics_listener
-from cli.listener import listener_at
+from cli.listener import listener_at, unix_listener_at
 from cli.ownership import restore_owner
 from cli.supervisor import hang_detection
 from cli.supervisor.backoff import after_exit
@@ -60,7 +60,8 @@ class Supervisor:
 
     def __init__(self, installation: Installation, specs: list[DaemonSpec]) -> None:
         self._installation = installation
-        self.daemons = [Daemon(spec, installation) for spec in specs]
+        self.daemons = [Daemon(spec, installation) for spec in specs if not spec.on_demand]
+        self._on_demand = [Daemon(spec, installation) for spec in specs if spec.on_demand]
         self._stop = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._listeners: dict[str, socket.socket] = {}
@@ -90,6 +91,10 @@ class Supervisor:
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             loop.add_signal_handler(number, self._on_stop_signal)
         self._listen(self.daemons)
+        for daemon in self._on_demand:
+            name = daemon.spec.name
+            listener = unix_listener_at(self._installation.run / f"{name}.sock", BACKLOG)
+            daemon.listener = self._listeners[name] = listener
         config = self._installation.config()
         self._spawn(self._maintain_ballast())
         self._spawn(self._monitor_hangs())
@@ -108,6 +113,8 @@ class Supervisor:
         if started:
             self._spawn(self._start_late())
             self._spawn(self._follow_ring())
+            for daemon in self._on_demand:
+                self._spawn(self._start_on_demand(daemon))
             if config.cluster_listen is not None:
                 from cli.supervisor import shared_settings
 
@@ -248,6 +255,18 @@ class Supervisor:
         self._write_state()
         await self._restart_on_exit(daemon)
 
+    async def _start_on_demand(self, daemon: Daemon) -> None:
+        """Wait for a connection to a daemon's socket, then start and supervise the daemon."""
+        assert daemon.listener is not None
+        loop, fd, connected = asyncio.get_running_loop(), daemon.listener.fileno(), asyncio.Event()
+        loop.add_reader(fd, connected.set)
+        try:
+            await connected.wait()
+        finally:
+            loop.remove_reader(fd)
+        self.daemons.append(daemon)
+        await self._start_and_supervise(daemon)
+
     async def _start_late(self) -> None:
         """Start and supervise the daemons that startup does not wait for (`DaemonSpec.late`)."""
         late = [daemon for daemon in self.daemons if daemon.spec.late]
@@ -349,7 +368,8 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
     ]
     *first, noded = control_plane_specs(installation)
     blockd = DaemonSpec("blockd", 1, ("blockd.agent.main", "--data", data), late=True)
-    specs += [*first, blockd, noded]
+    queued = DaemonSpec("queued", 1, ("queued.main", "--data", data), on_demand=True)
+    specs += [*first, blockd, noded, queued]
     runs_agents = runs_guests(config.without) and installation.separate_agents() is None
     if runs_agents and not compute_prerequisites.missing_reason(installation.data):
         specs += agent_specs(installation)

@@ -115,7 +115,7 @@ class ApiConnection(Connection):
         """
         self._ended = True
         self._pass_body()
-        if self._client_finished and not self.busy:
+        if self._note_half_close() or (self._client_finished and not self.busy):
             self.close()
         return not self._upgraded
 
@@ -283,6 +283,8 @@ class ApiConnection(Connection):
         self._body_start = self._fed_at = self._loop.time()
         self._body_bytes = 0
         self._disarm()
+        if self._ended:
+            self._note_half_close()
         return request
 
     async def _respond(

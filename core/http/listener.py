@@ -50,9 +50,24 @@ BODYLESS = frozenset({204, 304})
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 # A handler sets this key in `Request.context` if a request with another method changes nothing.
 READ_ONLY = "read_only"
+# Keys of `Request.context` for `cancel_on_hang_up`.
+_HALF_CLOSED, _CANCEL_AT_HALF_CLOSE = "half_closed", "cancel_at_half_close"
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 Handler = Callable[[Request], Awaitable[Response]]
+
+
+def cancel_on_hang_up(request: Request) -> None:
+    """Make the server cancel a request's handler as soon as the client closes its socket.
+
+    By default, a half-close does not affect a request, and a mutating request is never cancelled.
+
+    Raises:
+        ConnectionResetError: The client has already closed its socket.
+    """
+    request.context[READ_ONLY] = request.context[_CANCEL_AT_HALF_CLOSE] = True
+    if _HALF_CLOSED in request.context:
+        raise ConnectionResetError("the client closed the connection")
 
 
 class Connection(asyncio.Protocol, ABC):
@@ -103,6 +118,7 @@ class Connection(asyncio.Protocol, ABC):
         del exc
         self._closing = self._lost = True
         self._disarm()
+        self._note_half_close()
         if self._is_mutating:
             return
         if self._task is not None:
@@ -168,6 +184,13 @@ class Connection(asyncio.Protocol, ABC):
         return not (
             request is None or request.method in SAFE_METHODS or READ_ONLY in request.context
         )
+
+    def _note_half_close(self) -> bool:
+        """Record that the client sends no more, and return True if that cancels the request."""
+        if self._current_request is None:
+            return False
+        self._current_request.context[_HALF_CLOSED] = True
+        return _CANCEL_AT_HALF_CLOSE in self._current_request.context
 
     def _clear_request(self) -> None:
         """Clear the current request after it has finished."""

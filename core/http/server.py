@@ -183,7 +183,7 @@ class HttpConnection(Connection):
         self._ended = True
         if self._incoming is not None:
             self._incoming.body.fail("the body ended early")
-        return self._task is not None
+        return self._task is not None and not self._note_half_close()
 
     def pause_writing(self) -> None:
         """Block writers, because the client reads more slowly than the server writes."""

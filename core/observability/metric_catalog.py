@@ -264,3 +264,21 @@ NETWORK_STEPS = _control_plane.counter(
 METER_RECENT_POINTS = _control_plane.gauge(
     "meter_recent_points", "Telemetry points that meterd holds in memory and has not compacted."
 )
+
+_queues = _Section("Queues")
+QUEUES = _queues.gauge(
+    "queues", "Queues in the projects that this node owns, including those of subscriptions."
+)
+QUEUE_MESSAGES = _queues.gauge(
+    "queue_messages", "Stored messages that are `visible`, `in_flight` or `delayed`.", "state"
+)
+QUEUE_BYTES = _queues.gauge("queue_message_bytes", "Total size of the stored messages.")
+QUEUE_OLDEST_AGE = _queues.gauge(
+    "queue_oldest_message_age_seconds", "Age of the oldest message in any queue."
+)
+QUEUE_THROTTLED = _queues.counter(
+    "queue_throttled_total", "Requests that were rejected because of a project's request limits."
+)
+QUEUE_FORWARDED = _queues.counter(
+    "queue_forwarded_total", "Requests that were forwarded to the node that owns the project."
+)

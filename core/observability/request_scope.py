@@ -11,6 +11,7 @@ from core.auth.identity import Identity
 
 # Keys of `Request.context`.
 ACTOR = "actor"  # The `Actor`. A request without one is anonymous.
+LONG_POLL = "long_poll"  # Present if the client has requested to wait.
 PARENT = "parent"  # The ID of the request or job on whose behalf an in-process call is made.
 SOURCE = "source"  # The client's address, if `Request.peer` is not that address.
 
@@ -91,6 +92,12 @@ def current_source() -> str:
     """Return the client address of the current request, or "" if there is none."""
     scope = _CURRENT.get()
     return "" if scope is None else str(scope.context.get(SOURCE) or scope.peer)
+
+
+def mark_long_poll() -> None:
+    """Exclude the current request, if there is one, from the latency metrics."""
+    if (scope := _CURRENT.get()) is not None:
+        scope.context[LONG_POLL] = True
 
 
 def set_current_actor(actor: Actor) -> None:

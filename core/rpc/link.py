@@ -18,6 +18,7 @@ import asyncio
 import contextlib
 import logging
 import os
+import socket
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Protocol, cast
@@ -68,6 +69,7 @@ class ServerConnection(FrameProtocol):
         self._deadline: asyncio.TimerHandle | None = None
         self.peer: str | None = None  # The remote node's name, on links between machines.
         self.is_joining = False
+        self.on_close: Callable[[ServerConnection], None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the challenge, after checking the client's certificate on TLS links."""
@@ -97,6 +99,8 @@ class ServerConnection(FrameProtocol):
         super().connection_lost(exc)
         self._cancel_deadline()
         self._server.connections.pop(self, None)
+        if self.on_close is not None:
+            self.on_close(self)
 
     def _cancel_deadline(self) -> None:
         if self._deadline is not None:
@@ -198,6 +202,13 @@ class FrameServer:
                 lambda: ServerConnection(self), host, port, backlog=256
             )
         self._servers.append(server)
+
+    async def accept_from(self, listener: socket.socket) -> None:
+        """Serve the connections of an inherited listening socket."""
+        loop = asyncio.get_running_loop()
+        self._servers.append(
+            await loop.create_server(lambda: ServerConnection(self), sock=listener)
+        )
 
     def admits(self, peer: str | None) -> bool:
         """Return True if the named node is allowed to connect."""

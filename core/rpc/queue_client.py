@@ -15,6 +15,8 @@ from core.errors import Unavailable
 from core.http.client import Reply
 from core.http.message import Request, Response
 from core.installation import Installation
+from core.observability.request_scope import ACTOR, current_request_id
+from core.observability.trace import TRACE
 from core.rpc import queue_wire as wire
 from core.rpc.frame import Frame
 from core.rpc.link import Link
@@ -55,11 +57,7 @@ class QueueClient:
         self, path: str, body: Any = None, *, method: str = "POST", timeout_s: float = TIMEOUT_S
     ) -> Reply:
         """Call the internal API. A `body` that is not bytes is encoded as JSON."""
-        if not isinstance(body, bytes):
-            body = b"" if body is None else msgspec.json.encode(body)
-        path, _, query = path.partition("?")
-        head = wire.CallHead(wire.INTERNAL, method, path, query)
-        return reply_of(await self.send(head, body, timeout_s))
+        return reply_of(*await self.exchange(*internal_call(method, path, body), timeout_s))
 
     async def relay(self, api: str, request: Request, body: bytes, prefix: str = "") -> Response:
         """Pass a client's request to a public API, which authenticates the client.
@@ -79,12 +77,18 @@ class QueueClient:
             request.context.get("id", ""),
             prefix,
         )
-        return await self.send(head, body)
+        started_s = asyncio.get_running_loop().time()
+        reply, data = await self.exchange(head, body)
+        if reply.actor is not None:
+            request.context[ACTOR] = reply.actor
+        if reply.is_long_poll and (trace := TRACE.get()) is not None:
+            trace.long_poll_s += asyncio.get_running_loop().time() - started_s
+        return Response(reply.status, reply.headers, data)
 
-    async def send(
+    async def exchange(
         self, head: wire.CallHead, body: bytes, timeout_s: float = TIMEOUT_S
-    ) -> Response:
-        """Send one call, and return its response with a body of bytes."""
+    ) -> tuple[wire.ReplyHead, bytes]:
+        """Send one call, and return the head and the whole body of its reply."""
         link = self.link
         if not link.up and not await link.wait_up(min(timeout_s, self._connect_timeout_s)):
             raise NotSent
@@ -96,7 +100,7 @@ class QueueClient:
             except NotSent:
                 raise _unknown_outcome() from None
             data += rest.body
-        return Response(reply.status, reply.headers, data)
+        return reply, data
 
     async def _round_trip(
         self, operation: int, head: bytes, body: bytes, timeout_s: float
@@ -126,11 +130,17 @@ class QueueClient:
         return frame
 
 
-def reply_of(response: Response) -> Reply:
-    """Convert a response with a body of bytes to the type that HTTP clients return."""
-    assert isinstance(response.body, bytes)
-    headers = {name.lower(): value for name, value in response.headers}
-    return Reply(response.status, headers, response.body)
+def internal_call(method: str, path: str, body: Any) -> tuple[wire.CallHead, bytes]:
+    """Return the head and the body of a call to the internal API."""
+    if not isinstance(body, bytes):
+        body = b"" if body is None else msgspec.json.encode(body)
+    path, _, query = path.partition("?")
+    return wire.CallHead(wire.INTERNAL, method, path, query, request_id=current_request_id()), body
+
+
+def reply_of(head: wire.ReplyHead, body: bytes) -> Reply:
+    """Convert a reply to the type that HTTP clients return."""
+    return Reply(head.status, {name.lower(): value for name, value in head.headers}, body)
 
 
 def _unknown_outcome() -> Unavailable:

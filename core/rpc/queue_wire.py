@@ -1,4 +1,4 @@
-"""Wire format for requests to the queue daemon, carried in `core.rpc.link` frames. Pure.
+"""Wire format for requests to the queue daemon, carried in `core.rpc.link` frames.
 
 The link authenticates the sending daemon. The facts that a client must not choose, such as its
 address and the API, are fields of the head and never HTTP headers.
@@ -8,10 +8,14 @@ from __future__ import annotations
 
 import msgspec
 
+from core.observability.request_scope import Actor
+
+ACCOUNT = ".queues"  # The reserved account. It has one container per project, named by its ID.
+
 # Operations.
-CALL = 112
-CANCEL = 113  # The head is the number of a call on the same connection. There is no reply.
-REST = 114  # The head is the number of a call. The reply is the next chunk of its response.
+CALL = 144
+CANCEL = 145  # The head is the number of a call on the same connection. There is no reply.
+REST = 146  # The head is the number of a call. The reply is the next chunk of its response.
 OPERATIONS = frozenset({CALL, CANCEL, REST})  # No other daemon uses these operation codes.
 
 # Reply statuses.
@@ -20,8 +24,8 @@ FAILED = 6  # The call failed, and may have taken effect.
 NOT_SERVED = 7  # The call had no effect.
 
 SQS, SNS, ZAQAR = "sqs", "sns", "zaqar"
-ADMIN = "admin"  # Quotas and usage. Like the APIs above, it authenticates the client itself.
 INTERNAL = "internal"  # Only for the daemons of this cloud. No relay selects it.
+PING = "ping"
 
 # A batch of 1 MiB, Base64-encoded and then percent-encoded, with the names of its fields.
 BODY_BYTES_MAX = 4 * 2**20 + 256 * 2**10
@@ -49,11 +53,18 @@ class CallHead(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ReplyHead(msgspec.Struct, array_like=True, frozen=True):
-    """The status and headers of a response, and the size of its whole body in bytes."""
+    """A response without its body, and the facts that the relay needs for its access log.
+
+    Attributes:
+        size: The size of the whole body in bytes.
+        actor: The authenticated client, if any.
+    """
 
     status: int
     headers: list[tuple[str, str]]
     size: int
+    actor: Actor | None = None
+    is_long_poll: bool = False
 
 
 encode = msgspec.msgpack.Encoder().encode

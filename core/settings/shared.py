@@ -21,5 +21,6 @@ DAEMONS_BY_FIELD = {
     "image": ("apid",),
     "block_storage": ("apid",),
     "compute": ("apid",),
+    "queue": ("apid", "queued"),
     "smtp": ("apid",),
 }

@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any, TypeVar
 
 from core.errors import Corrupt, RingstackError, Unavailable, copy_error
+from core.observability.request_scope import mark_long_poll
 from queued.engine.payload import Payload, decode_payload
 from queued.engine.records import Entry, Message
 from queued.engine.transaction import Transaction
@@ -115,6 +116,8 @@ class Project:
         The operation is repeated when the queue has a message to receive, or has been deleted.
         It shares the transaction of the send that wakes it. A cancelled poll is not repeated.
         """
+        if wait_s:
+            mark_long_poll()
         result: T = await self._submit(_Request(operation, queue_name if wait_s else "", wait_s))
         return result
 

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from core.env import Env
 from core.errors import Corrupt, UnknownOutcome
 from core.jump_safe_clock import JumpSafeClock
+from core.rpc import queue_wire
 from core.settings.queue import QueueSettings
 from proxy.encryption.master_keys import MasterKeys
 from queued.engine.records import Entry
@@ -21,7 +22,7 @@ from queued.storage.payload_cache import PayloadCache, Payloads
 from volume.objects import Objects
 from volume.shared_log import AppendResult, SharedLog, entry_name, entry_number
 
-ACCOUNT = ".queues"  # The reserved account. It has one container per project, named by its ID.
+ACCOUNT = queue_wire.ACCOUNT
 SECRET_BYTES = 32
 # The speed of a project's time while the local clock is behind the log. Timeouts keep running, and
 # the clock catches up eventually.

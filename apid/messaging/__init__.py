@@ -1,0 +1,1 @@
+"""The queue service in the API process: relays to the queue daemon, and the quota API."""

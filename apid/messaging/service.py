@@ -1,0 +1,131 @@
+"""The quota routes of the queue service, and the cleanup after a project is deleted."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from dataclasses import dataclass, field
+from functools import partial
+from typing import TypedDict
+
+import msgspec
+
+from core.api.call import ApiRequest
+from core.api.fault import bad_request
+from core.api.fields import Identifier, QuotaLimit
+from core.api.route import Route
+from core.api.validation import closed, validate
+from core.auth.policy import Policy, PolicyFile, Rule
+from core.env import Env
+from core.errors import NotFound, RingstackError, Unavailable
+from core.json_types import JsonObject
+from core.rpc import queue_wire
+from core.rpc.queue_client import NotSent, QueueClient
+from core.settings.queue import QueueSettings
+from core.sql.database import Connection, after_commit
+from store.contract import Store
+
+log = logging.getLogger("ringstack.queue")
+
+QUOTAS_PATH = "/v2/quotas"
+RESOURCES = ("queues", "topics", "subscriptions", "messages", "message_bytes")
+CLEANUP_RETRY_S = 30.0
+ADMIN = "rule:context_is_admin"
+RULES = (
+    Rule("context_is_admin", "role:admin"),
+    Rule("quotas:get", f"{ADMIN} or (role:reader and project_id:%(project_id)s)", ("project",)),
+    Rule("quotas:update", ADMIN, ("project",)),
+)
+POLICY = PolicyFile("messaging.yaml", RULES)
+
+
+@closed
+class QuotaBody(TypedDict):
+    """A request that changes some limits of a project."""
+
+    quotas: dict[str, QuotaLimit]
+
+
+@dataclass
+class Messaging:
+    """The state of the service. The simulator has neither a queue daemon nor a store."""
+
+    env: Env
+    policy: Policy
+    settings: QueueSettings
+    client: QueueClient | None
+    store: Store | None
+    _deleted_projects: asyncio.Queue[str] = field(default_factory=asyncio.Queue)
+
+    def routes(self) -> list[Route]:
+        """Return the quota routes. As in Nova, the project need not exist."""
+        path = QUOTAS_PATH + "/{project_id}"
+        return [
+            Route("GET", path, "quotas:get", self.show_quotas),
+            Route("PUT", path, "quotas:update", self.update_quotas, 200, QuotaBody),
+            Route("DELETE", path, "quotas:update", self.reset_quotas, 204),
+        ]
+
+    async def show_quotas(self, call: ApiRequest) -> JsonObject:
+        """Return `{"quotas": {resource: {"limit": N, "in_use": N}}}`."""
+        project_id = _authorized_project_id(call)
+        if await self._has_log(project_id):
+            return await self._call("GET", project_id)
+        limits = {name: getattr(self.settings, name) for name in RESOURCES}
+        return {"quotas": {name: {"limit": limit, "in_use": 0} for name, limit in limits.items()}}
+
+    async def update_quotas(self, call: ApiRequest) -> JsonObject:
+        """Change the given limits, or raise Fault 400 for an unknown resource."""
+        project_id, limits = _authorized_project_id(call), call.body_as(QuotaBody)["quotas"]
+        if unknown := limits.keys() - RESOURCES:
+            names = ", ".join(RESOURCES)
+            raise bad_request(f"Unknown quota '{min(unknown)[:80]}'. Use one of: {names}.")
+        return await self._call("PUT", project_id, limits)
+
+    async def reset_quotas(self, call: ApiRequest) -> None:
+        """Reset a project's limits to the defaults."""
+        project_id = _authorized_project_id(call)
+        if await self._has_log(project_id):
+            await self._call("PUT", project_id, dict.fromkeys(RESOURCES))
+
+    async def on_project_deleted(self, db: Connection, project_id: str) -> None:
+        """Schedule the deletion of a project's queues and topics."""
+        schedule = partial(self._deleted_projects.put_nowait, project_id)
+        after_commit(db, f"queues of {project_id}", schedule)
+
+    async def clean_up_forever(self) -> None:
+        """Delete the queues and topics of deleted projects, retrying until that succeeds."""
+        while True:
+            project_id = await self._deleted_projects.get()
+            try:
+                if await self._has_log(project_id):
+                    await self._call("DELETE", project_id)
+            except RingstackError as error:
+                log.warning("could not delete the queues of project %s: %s", project_id, error)
+                self._deleted_projects.put_nowait(project_id)
+                await asyncio.sleep(CLEANUP_RETRY_S)
+
+    async def _has_log(self, project_id: str) -> bool:
+        """Return True if a project has used the service. This does not start the daemon."""
+        if self.store is None:
+            return False
+        try:
+            await self.store.get_container(queue_wire.ACCOUNT, project_id)
+        except NotFound:
+            return False
+        return True
+
+    async def _call(self, method: str, project_id: str, body: object = None) -> JsonObject:
+        if self.client is None:
+            raise NotSent
+        reply = await self.client.call(f"/usage/{project_id}", body, method=method)
+        document = msgspec.json.decode(reply.body)
+        if reply.status != 200:
+            raise Unavailable(document["code"], document["message"])
+        return {"quotas": document["quotas"]}
+
+
+def _authorized_project_id(call: ApiRequest) -> str:
+    call.allow()
+    project_id: str = validate(call.variables["project_id"], Identifier, "project_id")
+    return project_id
