@@ -36,6 +36,10 @@ class QueryFault(Fault):
         self.code = code
 
 
+class Repeated(list[Any]):
+    """A flattened list, whose items each become an element with the list's own name."""
+
+
 def invalid(message: str) -> QueryFault:
     """Return a `ValidationError` fault, which AWS uses for most invalid input."""
     return QueryFault("ValidationError", message)
@@ -109,6 +113,8 @@ def element(name: str, value: Any) -> str:
     """Serialize a value as XML; list items become `member` and None is omitted."""
     if value is None:
         return ""
+    if isinstance(value, Repeated):
+        return "".join(element(name, child) for child in value)
     if isinstance(value, Mapping):
         inner = "".join(element(key, child) for key, child in value.items())
     elif isinstance(value, (list, tuple)):
@@ -116,7 +122,8 @@ def element(name: str, value: Any) -> str:
     elif isinstance(value, bool):
         inner = str(value).lower()
     else:
-        inner = escape(INVALID_XML_CHAR.sub("\ufffd", str(value)))
+        # An XML parser would turn a literal carriage return into a line feed.
+        inner = escape(INVALID_XML_CHAR.sub("\ufffd", str(value)), {"\r": "&#xD;"})
     return f"<{name}>{inner}</{name}>"
 
 

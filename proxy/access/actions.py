@@ -1,6 +1,7 @@
-"""The S3 actions used in permissions, and the resource type of each. Pure.
+"""The actions used in permissions, and the resource type of each. Pure.
 
-Reference: Service Authorization Reference, "Actions, resources, and condition keys for Amazon S3".
+Reference: Service Authorization Reference, "Actions, resources, and condition keys for Amazon S3",
+and the same pages for Amazon SQS and Amazon SNS.
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ SERVICE = "service"
 BUCKET = "bucket"
 OBJECT = "object"
 ROLE = "role"
+QUEUE = "sqs"
+TOPIC = "sns"
 
 _BUCKET_ACTIONS = """
     CreateBucket CreateBucketMetadataTableConfiguration DeleteBucket
@@ -43,6 +46,19 @@ _OBJECT_ACTIONS = """
     PutObjectTagging PutObjectVersionAcl PutObjectVersionTagging ReplicateDelete ReplicateObject
     ReplicateTags RestoreObject UpdateObjectEncryption
 """
+_QUEUE_ACTIONS = """
+    AddPermission CancelMessageMoveTask ChangeMessageVisibility ChangeMessageVisibilityBatch
+    CreateQueue DeleteMessage DeleteMessageBatch DeleteQueue GetQueueAttributes GetQueueUrl
+    ListDeadLetterSourceQueues ListMessageMoveTasks ListQueues ListQueueTags PurgeQueue
+    ReceiveMessage RemovePermission SendMessage SendMessageBatch SetQueueAttributes
+    StartMessageMoveTask TagQueue UntagQueue
+"""
+_TOPIC_ACTIONS = """
+    AddPermission ConfirmSubscription CreateTopic DeleteTopic GetDataProtectionPolicy
+    GetSubscriptionAttributes GetTopicAttributes ListSubscriptions ListSubscriptionsByTopic
+    ListTagsForResource ListTopics Publish PutDataProtectionPolicy Receive RemovePermission
+    SetSubscriptionAttributes SetTopicAttributes Subscribe TagResource Unsubscribe UntagResource
+"""
 
 ACTIONS = (
     {"s3:ListAllMyBuckets": SERVICE}
@@ -50,7 +66,13 @@ ACTIONS = (
     | {"s3:" + name: OBJECT for name in _OBJECT_ACTIONS.split()}
 )
 ASSUME_ROLE = "sts:AssumeRole"
-ALL_ACTIONS = ACTIONS | {ASSUME_ROLE: ROLE}  # All actions that a policy can name.
+MESSAGING_ACTIONS = {
+    f"{service}:{name}": service
+    for service, names in ((QUEUE, _QUEUE_ACTIONS), (TOPIC, _TOPIC_ACTIONS))
+    for name in names.split()
+}
+# All actions that a policy can name.
+ALL_ACTIONS = ACTIONS | MESSAGING_ACTIONS | {ASSUME_ROLE: ROLE}
 _BY_LOWER_NAME = {action.lower(): action for action in ALL_ACTIONS}
 
 

@@ -39,6 +39,12 @@ KEYS = frozenset(
         "s3:objectcreationoperation",
     }
 )  # fmt: skip
+# The keys that only requests and deliveries to queues and topics have, besides `RESOURCE_TAG`.
+MESSAGING_KEYS = (
+    "aws:principalisawsservice", "aws:principalservicename", "aws:resourceaccount",
+    "aws:sourceaccount", "aws:sourcearn", "aws:sourceowner", "sns:endpoint", "sns:protocol",
+)  # fmt: skip
+RESOURCE_TAG = "aws:resourcetag/"
 OBJECT_TAG = "s3:existingobjecttag/"
 REQUEST_TAG = "s3:requestobjecttag/"
 ARN_PARTS = 6
@@ -87,9 +93,9 @@ def negate(result: bool | None) -> bool | None:  # noqa: FBT001 - the only argum
 
 def is_key(name: str) -> bool:
     """Return True if a lower-case name is a supported condition key."""
-    if name.startswith((OBJECT_TAG, REQUEST_TAG)):
+    if name.startswith((OBJECT_TAG, REQUEST_TAG, RESOURCE_TAG)):
         return not name.endswith("/")
-    return name in KEYS
+    return name in KEYS or name in MESSAGING_KEYS
 
 
 def tag_conditions(prefix: str, tags: Iterable[tuple[str, str]]) -> dict[str, tuple[str, ...]]:

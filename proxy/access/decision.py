@@ -31,6 +31,7 @@ from proxy.access.ownership import FOREIGN_ATTRIBUTE
 from proxy.access.policy import Policy
 from proxy.access.principal import Principal, project_of
 from proxy.access.public_access_block import public_access_block_of
+from proxy.access.public_policy import is_public
 
 TAGS_ATTRIBUTE = "s3:tags"
 POLICY_ACTIONS = frozenset({"s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"})
@@ -223,7 +224,7 @@ def _by_policy(
     if (
         not request.owns_bucket
         and public_access_block_of(bucket).restrict_buckets
-        and policy.is_public(bucket_policy)
+        and is_public(bucket_policy)
     ):
         text = (
             "the public access block denies other accounts access to a bucket with a public policy"

@@ -1,4 +1,4 @@
-"""Strict parsing and evaluation of bucket, user and role policies. Pure.
+"""Strict parsing and evaluation of bucket, queue, topic, user and role policies. Pure.
 
 An unsupported element is rejected by name on submission (`MalformedPolicy`), so every part of a
 stored policy has a meaning.
@@ -13,7 +13,6 @@ policies".
 
 from __future__ import annotations
 
-import ipaddress
 import json
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -27,7 +26,7 @@ from core.auth.identity_wire import PrincipalName
 from core.errors import Refused
 from core.limits import KIB
 from proxy.access import condition
-from proxy.access.actions import ALL_ACTIONS, BUCKET, OBJECT, ROLE, SERVICE, matching_actions
+from proxy.access.actions import ALL_ACTIONS, BUCKET, OBJECT, ROLE, matching_actions
 from proxy.access.condition import Condition
 from proxy.access.pattern import (
     ONE,
@@ -48,16 +47,7 @@ POLICY_BYTES_MAX = 20 * KIB
 SINGLE_WILDCARDS_MAX = 20
 VERSIONS = ("2008-10-17", "2012-10-17")
 S3_ARN_PREFIX = "arn:aws:s3:::"
-_FIXED_KEYS = frozenset(
-    {
-        "aws:principalaccount", "aws:principalarn", "aws:userid",
-        "s3:x-amz-server-side-encryption-aws-kms-key-id",
-    }
-)  # fmt: skip
 ANONYMOUS_USER_ID = "anonymous"  # The `aws:userid` of an anonymous caller.
-_FIXED_OPERATORS = frozenset(
-    {"StringEquals", "StringEqualsIgnoreCase", "StringLike", "ArnEquals", "ArnLike"}
-)
 _FIELDS = frozenset({"Version", "Id", "Statement"})
 _STATEMENT_FIELDS = frozenset(
     {
@@ -68,6 +58,8 @@ _STATEMENT_FIELDS = frozenset(
 _PRINCIPAL_TYPES = frozenset({"AWS", "CanonicalUser", "Service", "Federated"})
 _PRINCIPAL_ARN = re.compile(r"arn:aws:iam::([\w.-]{1,64}):(root|(user|role)/(.+))\Z")
 _ROLE_ARN = re.compile(r"arn:aws:iam::([0-9]{12}|\*):role/.+\Z", re.DOTALL)
+_MESSAGING_ARN = re.compile(r"arn:(aws|\*):(sqs|sns):(\*|[^:]+:\*|[^:]+:[^:]+:.+)\Z")
+_MESSAGING_KEYS = (*condition.MESSAGING_KEYS, condition.RESOURCE_TAG)
 _ACCOUNT = re.compile(r"[\w.-]{1,64}\Z")
 _CANONICAL_ID = re.compile(r"[0-9a-f]{64}\Z")
 
@@ -144,50 +136,13 @@ class Policy(NamedTuple):
         )
 
 
-# -- Public policies ------------------------------------------------------------------------------
-
-
-def is_public(policy: Policy) -> bool:
-    """Return True if a policy allows access to `*` or to federated principals.
-
-    A statement does not count if a condition limits it to narrow source IP ranges, or requires a
-    fixed value for a key in `_FIXED_KEYS`, such as `aws:PrincipalAccount`.
-    """
-    return any(
-        statement.allows
-        and (statement.principals.wildcard or statement.principals.federated)
-        and not any(map(_restricts_principals, statement.conditions))
-        for statement in policy.statements
-    )
-
-
-def _restricts_principals(clause: Condition) -> bool:
-    if clause.if_exists or clause.quantifier == "ForAllValues":
-        return False  # The condition also holds when the request has no value.
-    if clause.operator == "IpAddress":
-        return clause.key == "aws:sourceip" and not any(map(_is_broad, clause.values))
-    return (
-        clause.key in _FIXED_KEYS
-        and clause.operator in _FIXED_OPERATORS
-        and all(map(condition.is_fixed, clause.values))
-        and not (
-            clause.key == "aws:userid"
-            and any(value.widest == ANONYMOUS_USER_ID for value in clause.values)
-        )
-    )
-
-
-def _is_broad(network: ipaddress.IPv4Network | ipaddress.IPv6Network) -> bool:
-    """Return True if a network is wider than /8 (IPv4) or /32 (IPv6)."""
-    return network.prefixlen < (8 if network.version == 4 else 32)
-
-
 # -- Parsing --------------------------------------------------------------------------------------
 
 
 class _Subject(NamedTuple):
     """The resource that a policy is attached to: a bucket, an identity or a role.
 
+    For a queue or a topic, `service` is "sqs" or "sns".
     `has_principal` and `has_resource` are False if statements must omit that element.
     `principal_ids` holds the IDs that principal names had when the policy was submitted. A user or
     role that is later created with the same name therefore does not match.
@@ -197,6 +152,7 @@ class _Subject(NamedTuple):
     has_principal: bool = True
     has_resource: bool = True
     principal_ids: PrincipalIds = MappingProxyType({})
+    service: str = ""
 
 
 _IDENTITY = _Subject(has_principal=False)
@@ -232,6 +188,12 @@ def parse_trust(text: str, principal_ids_json: str = "{}") -> Policy:
         Refused: The policy is invalid (MalformedPolicy).
     """
     return _parse(text, _Subject(has_resource=False, principal_ids=json.loads(principal_ids_json)))
+
+
+@lru_cache(maxsize=1024)
+def parse_messaging(text: str, service: str, principal_ids_json: str = "{}") -> Policy:
+    """Parse the policy of a queue ("sqs") or a topic ("sns"). See `parse`."""
+    return _parse(text, _Subject(service=service, principal_ids=json.loads(principal_ids_json)))
 
 
 def _parse(text: str, subject: _Subject) -> Policy:
@@ -316,10 +278,7 @@ def _parse_statement(
     resources, not_resources = _element_or_negation(
         raw_statement, "Resource", "*" if not subject.has_resource else None
     )
-    patterns = tuple(
-        _parse_resource(resource_text, subject, variables=variables)
-        for resource_text in _string_list(resources, "Resource")
-    )
+    patterns, messaging_patterns = _parse_resources(resources, subject, variables=variables)
     resource_types = (
         {BUCKET, OBJECT} if not_resources and subject.bucket else _resource_types(patterns, subject)
     )
@@ -332,6 +291,7 @@ def _parse_statement(
         patterns,
         not_resources,
         _parse_conditions(raw_statement.get("Condition", {}), variables=variables),
+        messaging_resources=messaging_patterns,
     )
     uses_tags = any(key.startswith(condition.OBJECT_TAG) for key in statement.condition_keys())
     return statement._replace(uses_object_tags=uses_tags)
@@ -398,7 +358,7 @@ def _parse_principals(value: Any, resolved_names: PrincipalIds) -> Principals:
         frozenset(accounts),
         frozenset(by_kind["user"]),
         frozenset(canonical_ids),
-        "Service" in value,
+        frozenset(_string_list(value["Service"], "Principal") if "Service" in value else ()),
         "Federated" in value,
         frozenset(by_kind["role"]),
     )
@@ -452,14 +412,33 @@ def resolve_principal_ids(
     }
 
 
+def _parse_resources(
+    element: Any, subject: _Subject, *, variables: bool
+) -> tuple[tuple[Template, ...], tuple[Template, ...]]:
+    """Return the patterns for S3 and STS actions, and the patterns for SQS and SNS actions.
+
+    They are separate because `arn:aws:s3:::*` becomes `*`, which must not match a queue.
+    """
+    patterns, messaging_patterns = [], []
+    for text in _string_list(element, "Resource"):
+        pattern = _parse_resource(text, subject, variables=variables)
+        is_messaging = _MESSAGING_ARN.match(text) is not None
+        if is_messaging or text == "*":
+            messaging_patterns.append(pattern)
+        if not is_messaging:
+            patterns.append(pattern)
+    return tuple(patterns), tuple(messaging_patterns)
+
+
 def _parse_resource(text: str, subject: _Subject, *, variables: bool) -> Template:
     """Parse a resource pattern that follows `arn:aws:s3:::`.
 
-    It must be able to match the bucket or its objects. Identity policies may also name a role ARN.
+    It must be able to match the bucket or its objects. Identity policies may also name a role, a
+    queue or a topic by its whole ARN.
     """
-    path = text.removeprefix(S3_ARN_PREFIX)
-    is_role = not subject.bucket and _ROLE_ARN.match(text) is not None
-    if path == text and text != "*" and not is_role:
+    path = text if subject.service else text.removeprefix(S3_ARN_PREFIX)
+    is_arn = not subject.bucket and (_ROLE_ARN.match(text) or _MESSAGING_ARN.match(text))
+    if path == text and text != "*" and not is_arn:
         raise malformed(f"Policy has invalid resource: {_excerpt(text)}")
     try:
         pattern = parse_template(path, wild=True, variables=variables)
@@ -477,8 +456,10 @@ def _resource_types(patterns: Sequence[Template], subject: _Subject) -> set[str]
     The result is always every type for an identity policy, and only ROLE for a trust policy.
     """
     bucket = subject.bucket
+    if subject.service:
+        return {subject.service}
     if not bucket:
-        return {SERVICE, BUCKET, OBJECT, ROLE} if subject.has_resource else {ROLE}
+        return set(ALL_ACTIONS.values()) if subject.has_resource else {ROLE}
     tests: dict[str, Callable[[str], bool]] = {
         BUCKET: lambda pattern: matches(pattern, bucket),
         OBJECT: lambda pattern: can_extend_to_match(pattern, bucket + "/"),
@@ -545,7 +526,7 @@ def _scalar(value: Any, key: str) -> str:
 
 
 def check_bucket_keys(policy: Policy) -> None:
-    """Reject a bucket policy that uses `sts:*` or `s3:LocationConstraint` condition keys.
+    """Reject a bucket policy that uses `sts:*`, `s3:LocationConstraint` or messaging keys.
 
     Requests to an existing bucket never have these keys. Only newly submitted policies are checked,
     so stored policies still parse.
@@ -553,12 +534,17 @@ def check_bucket_keys(policy: Policy) -> None:
     Raises:
         Refused: The policy uses such a key (MalformedPolicy).
     """
-    _reject_keys(policy, ("sts:", "s3:locationconstraint"))
+    _reject_keys(policy, ("sts:", "s3:locationconstraint", *_MESSAGING_KEYS))
 
 
 def check_trust_keys(policy: Policy) -> None:
     """Reject condition keys that AssumeRole has no value for. See `check_bucket_keys`."""
-    _reject_keys(policy, ("s3:",))
+    _reject_keys(policy, ("s3:", *_MESSAGING_KEYS))
+
+
+def check_messaging_keys(policy: Policy) -> None:
+    """Reject condition keys that no request to a queue or topic has. See `check_bucket_keys`."""
+    _reject_keys(policy, ("s3:", "sts:"))
 
 
 def _reject_keys(policy: Policy, prefixes: tuple[str, ...]) -> None:
@@ -579,6 +565,7 @@ def check_cost(policy: Policy) -> None:
         for statement in policy.statements
         for pattern in (
             *statement.resources,
+            *statement.messaging_resources,
             *(value for clause in statement.conditions for value in clause.values),
         )
         if isinstance(pattern, Template) and ONE in pattern.widest

@@ -25,6 +25,8 @@ class Principal(NamedTuple):
     For IAM users and roles, `policies` holds groups of policy documents, and every group must allow
     an action. It is None for users with Keystone roles. `role` is the assumed role, in which case
     `user` is `ROLE/SESSION`.
+
+    `service`, such as `sns.amazonaws.com`, is the only field of a delivery to a queue or topic.
     """
 
     account: str = ""
@@ -36,6 +38,7 @@ class Principal(NamedTuple):
     policies: tuple[tuple[str, ...], ...] | None = None
     role: str = ""
     number: str = ""
+    service: str = ""
 
     @property
     def anonymous(self) -> bool:

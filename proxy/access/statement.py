@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from proxy.access.actions import MESSAGING_ACTIONS
 from proxy.access.condition import Condition, all_of, any_of, negate
 from proxy.access.pattern import Context, Template, matches
 from proxy.access.principal import Principal, canonical_id, project_of
@@ -23,13 +24,13 @@ class Principals(NamedTuple):
     accounts: frozenset[str] = frozenset()
     users: frozenset[tuple[str, str]] = frozenset()
     canonical_ids: frozenset[str] = frozenset()
-    services: bool = False  # Amazon service principals, which never make requests here.
-    federated: bool = False  # Federated principals, which never make requests here either.
+    services: frozenset[str] = frozenset()  # They only deliver to queues and topics.
+    federated: bool = False  # Federated principals, which never make requests here.
     roles: frozenset[tuple[str, str]] = frozenset()  # Same format as `users`.
 
     def matches_identity(self, principal: Principal) -> bool:
         """Return True if the principal is named individually or by `*`."""
-        if self.wildcard:
+        if self.wildcard or principal.service in self.services:
             return True
         if principal.role:
             names = {principal.role, principal.user_id}
@@ -96,17 +97,18 @@ class Statement(NamedTuple):
     not_resources: bool
     conditions: tuple[Condition, ...]
     uses_object_tags: bool = False  # Derived from `condition_keys` when the policy is parsed.
+    messaging_resources: tuple[Template, ...] = ()  # The whole ARNs of queues and topics.
 
     def covers(self, action: str, resource: str, context: Context) -> bool | None:
         """Return whether the statement matches an action, resource and context.
 
-        `resource` is a bucket or `bucket/key`. Return None if the match is undecidable.
+        `resource` is a bucket, `bucket/key` or the ARN of a queue or topic. Return None if the
+        match is undecidable.
         """
         if action not in self.actions:
             return False
-        matched = any_of(
-            self._matches_resource(pattern, resource, context) for pattern in self.resources
-        )
+        patterns = self.messaging_resources if action in MESSAGING_ACTIONS else self.resources
+        matched = any_of(self._matches_resource(pattern, resource, context) for pattern in patterns)
         if self.not_resources:
             matched = negate(matched)
         if matched is False:
@@ -129,7 +131,7 @@ class Statement(NamedTuple):
 
     def condition_keys(self) -> Iterator[str]:
         """Yield the lower-case keys that the statement uses in conditions or variables."""
-        values: list[object] = [*self.resources]
+        values: list[object] = [*self.resources, *self.messaging_resources]
         for entry in self.conditions:
             yield entry.key
             values += entry.values

@@ -14,6 +14,7 @@ from proxy.access import ownership, policy, public_access_block
 from proxy.access.acl import Grants
 from proxy.access.ownership import FOREIGN_ATTRIBUTE
 from proxy.access.public_access_block import PublicAccessBlock, public_access_block_of
+from proxy.access.public_policy import is_public
 from proxy.s3 import acl, metadata
 from proxy.s3.authorization import check_new_object_acl, reauthorize
 from proxy.s3.call import Call, xml_response
@@ -94,7 +95,7 @@ async def put_bucket_policy(call: Call) -> Response:
     principal_names = policy.principals_in(text)
     ids = await call.accounts.ids_of(principal_names)
     policy.check_principals_exist(principal_names, ids)
-    if public_access_block_of(bucket).block_policy and policy.is_public(parsed):
+    if public_access_block_of(bucket).block_policy and is_public(parsed):
         raise S3Error(
             "AccessDenied", "The bucket's public access block does not allow public policies."
         )
@@ -113,7 +114,7 @@ async def delete_bucket_policy(call: Call) -> Response:
 
 async def get_bucket_policy_status(call: Call) -> Response:
     """Handle GetBucketPolicyStatus."""
-    public = policy.is_public(policy.parse(await _policy_text(call), call.bucket))
+    public = is_public(policy.parse(await _policy_text(call), call.bucket))
     return xml_response(document("PolicyStatus", element("IsPublic", _xml_bool(public))))
 
 

@@ -11,6 +11,7 @@ from core.auth.token import NONCE_BYTES, decrypt_identity, key_of
 from core.auth.token import encrypt_identity as seal_bearer
 from core.env import Env
 from core.errors import Refused, Unavailable
+from proxy.access.principal import project_of
 from proxy.authenticator import Login
 from proxy.caller import AccessKey, Identity
 
@@ -85,8 +86,9 @@ class StaticAuthenticator:
         return self.numbers.get(account, "")
 
     async def ids_of(self, principals: tuple[PrincipalName, ...]) -> dict[str, tuple[str, ...]]:
+        projects = {number: project_of(account) for account, number in self.numbers.items()}
         return {
-            principal.text: (principal.name,)
+            principal.text: (principal.name or projects.get(principal.account, ""),)
             for principal in principals
             if principal.account not in self.absent
         }

@@ -10,6 +10,7 @@ from core.errors import Refused
 from proxy.access import policy
 from proxy.access.pattern import can_extend_to_match, matches, wildcards
 from proxy.access.principal import Principal, canonical_id
+from proxy.access.public_policy import is_public
 from tests.unit.proxy_access.principals import (
     ANONYMOUS_USER,
     OTHER_OPERATOR,
@@ -313,7 +314,7 @@ FIXED_ACCOUNT = {"StringEquals": {"aws:PrincipalAccount": "other"}}
 )
 def test_policy_is_public_unless_it_fixes_the_principal(given, public):
     """Amazon defines a policy as non-public if it requires fixed values of certain keys."""
-    assert policy.is_public(policy.parse(document(given), "b")) is public
+    assert is_public(policy.parse(document(given), "b")) is public
 
 
 def test_matching_is_fast_for_pathological_patterns():

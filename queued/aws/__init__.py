@@ -1,0 +1,1 @@
+"""Authentication, authorization and wire formats that the SQS and SNS APIs share."""
