@@ -30,6 +30,7 @@ from queued import usage
 from queued.peers import CONNECT_TIMEOUT_S, Peers
 from queued.server import Api, QueueServer
 from queued.service import QueueService, Worker
+from queued.zaqar.api import ZaqarApi
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from store.record_cache import RecordCache
@@ -44,6 +45,7 @@ FLUSH_TIMEOUT_S = 2.0  # Wait at shutdown for replaced blobs to be recorded.
 def create_apis(service: QueueService, authenticator: Authenticator, region: str) -> dict[str, Api]:
     """Create the APIs, by their names in `queue_wire`."""
     apis: dict[str, Api] = {}
+    apis[wire.ZAQAR] = ZaqarApi(service, authenticator, region)
     return apis
 
 

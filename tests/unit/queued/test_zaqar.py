@@ -1,0 +1,391 @@
+"""Tests of the Zaqar API, in virtual time on an in-memory store."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import uuid
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from core.auth.access_rules import AccessRule
+from core.auth.identity import Identity as Verified
+from core.errors import Unavailable
+from core.http.message import Request
+from proxy.caller import IamAttributes, caller_of
+from queued.engine import queues
+from queued.zaqar.api import OPERATIONS, ZaqarApi
+from queued.zaqar.posting import post_document
+from queued.zaqar.queue_operations import PATCH_TYPE
+from tests.support import virtual_time
+from tests.support.queue_engine import QueueRing, bodies, create_queue, receive, send
+from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
+
+CLIENT = str(uuid.UUID(int=1))
+QUEUE = "/v2/queues/q"
+PAGE = Path(__file__).parents[3] / "docs" / "reference" / "conformance-messaging.md"
+
+
+class Answer(NamedTuple):
+    status: int
+    body: Any
+    headers: dict[str, str]
+
+
+def caller(project: str, *roles: str):
+    return caller_of(Verified(user_id="u", project_id=project, roles=roles))
+
+
+class Site:
+    """The API with one token for each kind of caller."""
+
+    def __init__(self, world) -> None:
+        self.ring = QueueRing(world.env())
+        self.authenticator = StaticAuthenticator(
+            self.ring.env, RootCredentials("a", "s", "root", "k", "AUTH_root", b"t" * 32)
+        )
+        self.authenticator.numbers = {"AUTH_p": "1" * 12, "AUTH_other": "2" * 12}
+        rules = [AccessRule("messaging", "POST", "/v2/queues/q/*")]
+        self.authenticator.callers = {
+            "member": caller("p", "member"),
+            "admin": caller("p", "admin"),
+            "reader": caller("p", "reader"),
+            "swift": caller("p", "swiftoperator"),
+            "unscoped": caller(""),
+            "stranger": caller("other", "admin"),
+            "iam": caller("p", "member")._replace(iam=IamAttributes(((),))),
+            "limited": caller("p", "member")._replace(access_rules=rules),
+        }
+        self.restart()
+
+    def restart(self, **settings) -> None:
+        service = self.ring.daemon(**settings)
+        self.project = service.project("p")
+        self.api = ZaqarApi(service, self.authenticator, "here")
+
+    async def call(self, method, target, body=None, token="member", **headers) -> Answer:
+        path, _, query = target.partition("?")
+        fields = {"client_id": CLIENT, "x_auth_token": token, **headers}
+        raw = {
+            name.replace("_", "-").encode(): text.encode() for name, text in fields.items() if text
+        }
+        request = Request(method, f"/messaging{path}", query, raw)
+        request.context["prefix"] = "/messaging"
+        response = await self.api.handle(
+            request, b"" if body is None else json.dumps(body).encode()
+        )
+        return Answer(response.status, json.loads(response.body or "null"), dict(response.headers))
+
+    async def status(self, *arguments, **options) -> int:
+        return (await self.call(*arguments, **options)).status
+
+    async def post(self, *documents, **fields) -> list[str]:
+        body = {"messages": [{"body": document, **fields} for document in documents]}
+        answer = await self.call("POST", f"{QUEUE}/messages", body)
+        assert answer.status == 201, answer
+        return answer.body["resources"]
+
+    async def listed(self, query="echo=true", queue=QUEUE) -> list[Any]:
+        answer = await self.call("GET", f"{queue}/messages?{query}")
+        return [message["body"] for message in answer.body["messages"]]
+
+    async def patch(self, operation="add", **values) -> Answer:
+        changes = [
+            {"op": operation, "path": f"/metadata/{key}", "value": value}
+            for key, value in values.items()
+        ]
+        return await self.call("PATCH", QUEUE, changes, content_type=PATCH_TYPE)
+
+    async def share(self, **scope) -> dict[str, str]:
+        grant = (await self.call("POST", f"{QUEUE}/share", scope)).body
+        return {
+            "token": "",
+            "x_project_id": grant["project"],
+            "url_signature": grant["signature"],
+            "url_expires": grant["expires"],
+            "url_paths": ",".join(grant["paths"]),
+            "url_methods": ",".join(grant["methods"]),
+        }
+
+
+def simulated(test):
+    async def start(world):
+        await test(Site(world))
+
+    def wrapper():
+        virtual_time.run(start)
+
+    return wrapper
+
+
+@simulated
+async def test_discovery_and_unsupported_features(site):
+    versions = await site.call("GET", "/", token="")
+    assert versions.status == 300
+    assert versions.body["versions"][0]["links"][0]["href"] == "http://localhost/messaging/v2/"
+    assert "rel/post_claim" in (await site.call("GET", "/v2/")).body["resources"]
+    assert await site.status("GET", "/v2/ping") == 204
+    assert await site.status("GET", "/v2/health") == 403
+    assert (await site.call("GET", "/v2/health", token="admin")).body["storage_reachable"]
+    for path in ("/v1/queues", "/v1.1", "/v2/pools", "/v2/flavors/x", "/v2/topics/t"):
+        assert "not supported" in (await site.call("GET", path)).body["description"]
+    assert "WebSocket" in (await site.call("GET", "/", upgrade="websocket")).body["description"]
+    assert await site.status("GET", QUEUE, accept="text/xml") == 406
+    assert await site.status("POST", QUEUE) == 405
+    for client_id in ("", "not-a-uuid"):
+        assert await site.status("GET", QUEUE, client_id=client_id) == 400
+
+
+@simulated
+async def test_queues_are_listed_filtered_and_patched(site):
+    assert await site.status("PUT", QUEUE, {"team": "red", "size": 3}) == 201
+    assert await site.status("PUT", QUEUE, {"team": "blue"}) == 204
+    for name, status in (("r", 201), ("x" * 65, 400), ("a.fifo", 400), ("~a", 400)):
+        assert await site.status("PUT", f"/v2/queues/{name}") == status
+    first = (await site.call("GET", "/v2/queues?limit=1&detailed=true&with_count=true")).body
+    assert (first["count"], first["queues"][0]["metadata"]["team"]) == (2, "red")
+    for target, names in (
+        (first["links"][0]["href"], ["r"]),
+        ("/v2/queues?size=3", ["q"]),
+        ("/v2/queues?name=r", ["r"]),
+    ):
+        assert [item["name"] for item in (await site.call("GET", target)).body["queues"]] == names
+    assert (await site.patch(_default_message_delay=7)).body["_default_message_delay"] == 7
+    record = await site.project.run(lambda t: queues.get(t, "q"))
+    assert (record.delay_s, record.retention_s) == (7, 14 * 86_400)
+    assert (await site.patch("remove", _default_message_delay=0)).body[
+        "_default_message_delay"
+    ] == 0
+    assert (await site.patch("replace", missing=1)).status == 409
+    assert await site.status("PATCH", QUEUE, []) == 415
+    for key, value in (
+        ("_default_message_ttl", 59),
+        ("_max_claim_count", True),
+        ("_dead_letter_queue", "q"),
+        ("_flavor", "gold"),
+        ("_retry_policy", {"minimum_delay": 40}),
+        ("large", "x" * 70_000),
+    ):
+        assert (await site.patch(**{key: value})).status == 400, key
+
+
+@simulated
+async def test_listing_hides_own_delayed_and_expired_messages(site):
+    await site.post({"a": 1}, None, ttl=60)
+    await site.post("late", delay=30)
+    assert await site.listed("") == []
+    assert await site.listed() == [{"a": 1}, None]
+    page = (await site.call("GET", f"{QUEUE}/messages?echo=1&include_delayed=1&limit=2")).body
+    assert await site.listed(page["links"][0]["href"].partition("?")[2]) == ["late"]
+    await asyncio.sleep(61)
+    assert await site.listed() == ["late"]
+    stats = (await site.call("GET", f"{QUEUE}/stats")).body["messages"]
+    assert (stats["free"], stats["total"], stats["oldest"]["age"]) == (1, 1, 61)
+
+
+@simulated
+async def test_a_post_stores_all_messages_or_none(site):
+    site.restart(messages=2)
+    for documents, status in (([{"body": 1}, {"ttl": 60}], 400), ([{"body": 1}] * 3, 403)):
+        assert await site.status("POST", f"{QUEUE}/messages", {"messages": documents}) == status
+    assert (await site.call("GET", "/v2/queues")).body["queues"] == []
+    await site.call("PUT", QUEUE, {"_max_messages_post_size": 40, "_default_message_ttl": 99})
+    assert await site.status("POST", f"{QUEUE}/messages", {"messages": [{"body": "x" * 40}]}) == 400
+    [href] = await site.post(1)
+    assert (await site.call("GET", href)).body["ttl"] == 99
+
+
+@simulated
+async def test_a_claim_holds_messages_across_a_restart_and_extends_their_life(site):
+    first, second = await site.post(1, 2, ttl=60)
+    claim = await site.call("POST", f"{QUEUE}/claims", {"ttl": 100, "grace": 60})
+    location, held = claim.headers["Location"], claim.body["messages"]
+    site.restart()
+    assert await receive(site.project, "q") == []
+    assert await site.listed() == []
+    assert await site.status("DELETE", first) == 403
+    assert await site.status("DELETE", f"{first}?claim_id={CLIENT}") == 400
+    assert await site.status("DELETE", held[0]["href"]) == 204
+    await asyncio.sleep(90)
+    assert await site.status("PATCH", location, {"ttl": 70}) == 204
+    await asyncio.sleep(60)
+    shown = (await site.call("GET", location)).body
+    assert (shown["age"], shown["ttl"], len(shown["messages"])) == (60, 70, 1)
+    await asyncio.sleep(11)
+    assert await site.status("PATCH", location, {}) == 404
+    assert await site.status("DELETE", held[1]["href"]) == 400
+    again = await site.call("POST", f"{QUEUE}/claims")
+    await site.call("DELETE", location)  # The old claim must not release the new one.
+    assert await site.listed() == []
+    await site.call("DELETE", again.headers["Location"])
+    assert (await site.call("GET", second)).body["claim_count"] == 2
+    await site.call(
+        "DELETE", (await site.call("POST", f"{QUEUE}/claims")).body["messages"][0]["href"]
+    )
+    assert not site.project.log.state.claims
+
+
+@simulated
+async def test_an_exhausted_message_moves_to_a_new_dead_letter_queue(site):
+    settings = {"_dead_letter_queue": "dead", "_dead_letter_queue_messages_ttl": 7200}
+    await site.call("PUT", QUEUE, {"_max_claim_count": 1, **settings})
+    await site.post("poison")
+    await site.call("DELETE", (await site.call("POST", f"{QUEUE}/claims")).headers["Location"])
+    assert await site.status("POST", f"{QUEUE}/claims") == 204
+    await asyncio.sleep(7000)
+    assert await site.listed(queue="/v2/queues/dead") == ["poison"]
+    await asyncio.sleep(201)
+    assert await site.listed(queue="/v2/queues/dead") == []
+
+
+@simulated
+async def test_a_pop_keeps_messages_whose_bodies_cannot_be_read(site):
+    await site.post(1, 2, 3)
+
+    async def fail(_):
+        raise Unavailable("NoQuorum")
+
+    site.project.payloads = fail
+    failed = await site.call("DELETE", f"{QUEUE}/messages?pop=2")
+    assert (failed.status, failed.headers["Retry-After"]) == (503, "2")
+    site.restart()
+    await asyncio.sleep(61)
+    popped = (await site.call("DELETE", f"{QUEUE}/messages?pop=2")).body["messages"]
+    assert [message["body"] for message in popped] == [1, 2]
+    assert await site.listed("echo=true&include_claimed=true") == [3]
+
+
+@simulated
+async def test_sqs_and_zaqar_share_messages(site):
+    await create_queue(site.project, "q", retention_s=600)
+    await site.project.run(lambda t: post_document(t, "q", {"a": 1}, 3600))
+    assert await bodies(site.project, await receive(site.project, "q")) == ['{"a":1}']
+    for text in ("plain", "12", '{"b": 2}', "{broken"):
+        await send(site.project, "q", text)
+    assert await site.listed() == ["plain", "12", {"b": 2}, "{broken"]
+    too_long = {"messages": [{"body": 1, "ttl": 601}]}
+    assert await site.status("POST", f"{QUEUE}/messages", too_long) == 400
+
+
+@simulated
+async def test_a_fifo_queue_can_be_consumed_but_not_posted_to(site):
+    name = "f" * 75 + ".fifo"
+    path = f"/v2/queues/{name}"
+    await create_queue(site.project, "dead.fifo", fifo=True)
+    await create_queue(
+        site.project, name, fifo=True, dead_letter_queue="dead.fifo", max_receive_count=1
+    )
+    assert await site.status("POST", f"{path}/messages", {"messages": [{"body": 1}]}) == 400
+    sent = await send(site.project, name, "first", group="g")
+    await send(site.project, name, "second", group="g")
+    claim = await site.call("POST", f"{path}/claims?limit=1")
+    assert await site.status("POST", f"{path}/claims") == 204
+    await site.call("DELETE", claim.headers["Location"])
+    assert (await site.call("POST", f"{path}/claims")).body["messages"][0]["body"] == "second"
+    dead = await site.call("GET", f"/v2/queues/dead.fifo/messages/{sent.message_id}")
+    assert dead.body["body"] == "first"
+
+
+@simulated
+async def test_subscriptions(site):
+    path, hook = f"{QUEUE}/subscriptions", {"subscriber": "https://example.com/a", "ttl": 100}
+
+    async def subscribe(document):
+        return f"{path}/{(await site.call('POST', path, document)).body['subscription_id']}"
+
+    web, mail = await subscribe(hook), await subscribe({"subscriber": "mailto:a@example.com"})
+    assert await subscribe(hook) == web
+    assert await site.status("PUT", f"{web}/confirm", {"confirmed": True}) == 204
+    assert await site.status("POST", path, hook) == 409
+    assert await site.status("PATCH", mail, hook) == 409
+    assert await site.status("PUT", f"{mail}/confirm", {"confirmed": True}) == 400
+    await site.post(1)
+    assert site.project.log.state.message_count == 2  # Only the web hook gets a copy.
+    trusted = "trust+http://h/v2/queues/r/messages"
+    for document in (
+        {"subscriber": "ws://example.com"},
+        {"subscriber": "trust+http://h/v3/users"},
+        {"subscriber": trusted, "options": {"post_headers": {"X-Project-ID": "other"}}},
+        {**hook, "options": {"post_headers": {"A": "b\r\nC: d"}}},
+    ):
+        assert await site.status("POST", path, document) == 400, document
+    assert await site.status("POST", path, {"subscriber": trusted}, token="limited") == 403
+    signed = await site.share(paths=["subscriptions"], methods=["POST"])
+    assert await site.status("POST", path, {"subscriber": trusted}, **signed) == 403
+    await asyncio.sleep(101)
+    assert await site.status("GET", web) == 404
+    await site.call("POST", f"{QUEUE}/purge", {"resource_types": ["subscriptions"]})
+    assert (await site.call("GET", path)).body["subscriptions"] == []
+    assert await site.listed() == [1]
+
+
+@simulated
+async def test_a_signed_url_grants_only_what_was_signed(site):
+    signed, path = await site.share(methods=["GET", "POST"]), f"{QUEUE}/messages"
+    await site.call("PUT", "/v2/queues/r")
+    site.restart()
+    posted = await site.call("POST", path, {"messages": [{"body": 1}]}, **signed)
+    assert await site.status("GET", posted.body["resources"][0], **signed) == 200
+    for method, target, changed in (
+        ("DELETE", f"{path}?pop=1", {}),
+        ("DELETE", f"{path}?pop=1", {"url_methods": "DELETE"}),
+        ("POST", f"{QUEUE}/share", {}),
+        ("GET", "/v2/queues", {"url_paths": "/v2"}),
+        ("GET", "/v2/queues/r/messages", {"url_paths": "/v2/queues/r/messages"}),
+        ("GET", path, {"url_expires": "2999-01-01T00:00:00"}),
+        ("GET", path, {"url_signature": "é"}),
+        ("GET", path, {"x_project_id": "other"}),
+        ("GET", path, {"x_project_id": "unknown"}),
+    ):
+        assert await site.status(method, target, **signed | changed) == 404, (target, changed)
+    await asyncio.sleep(86_401)
+    assert await site.status("GET", path, **signed) == 404
+    signed = await site.share()
+    await site.call("DELETE", QUEUE)
+    await asyncio.sleep(1)
+    await site.call("PUT", QUEUE)
+    assert await site.status("GET", path, **signed) == 404
+
+
+@simulated
+async def test_every_route_checks_the_caller(site):
+    await site.post("secret")
+    last = site.project.log.last
+    for method, template, _, _ in OPERATIONS:
+        path = template.format(name="q", id=CLIENT)
+        for token, status in (("", 401), ("forged", 401), ("swift", 403), ("unscoped", 403)):
+            assert await site.status(method, path, token=token) == status
+        assert await site.status(method, path, token="iam") == 403
+        assert await site.status(method, path, token="stranger", x_project_id="p") == 403
+        assert "secret" not in str(await site.call(method, path, token="stranger"))
+        assert (await site.status(method, path, token="reader") == 403) == (method != "GET")
+        if method != "POST":
+            assert await site.status(method, path, token="limited") == 401
+    assert site.project.log.last == last
+    assert await site.status("POST", f"{QUEUE}/claims", token="limited") == 201
+
+
+@simulated
+async def test_a_queue_policy_denies_the_equivalent_operations(site):
+    denial = {"Effect": "Deny", "Principal": "*", "Action": "sqs:ReceiveMessage", "Resource": "*"}
+    policy = json.dumps({"Version": "2012-10-17", "Statement": [denial]})
+    await create_queue(site.project, "q", attributes={"Policy": policy})
+    await site.post(1)
+    for method, suffix, body in (
+        ("GET", "messages", None),
+        ("DELETE", "messages?pop=1", None),
+        ("POST", "claims", None),
+        ("POST", "share", {}),
+        ("POST", "subscriptions", {"subscriber": "https://example.com"}),
+    ):
+        assert await site.status(method, f"{QUEUE}/{suffix}", body) == 403, suffix
+
+
+def test_the_conformance_page_lists_every_operation():
+    listed = set()
+    for methods, path, action in re.findall(
+        r"^\| ([A-Z, ]+) \| `(\S+)` \| `(\w+)` \|", PAGE.read_text(), re.MULTILINE
+    ):
+        listed |= {(method, path, action) for method in methods.split(", ")}
+    assert listed == {operation[:3] for operation in OPERATIONS}
