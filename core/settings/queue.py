@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import ipaddress
 from typing import Annotated
 
 import msgspec
 from msgspec import Meta
+
+from core.http.ssrf import Network
 
 
 class QueueSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -30,3 +33,24 @@ class QueueSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     waiting_receivers: Annotated[
         int, Meta(ge=1, description="Long polls that a project may have in progress.")
     ] = 512
+    delivery_allow: Annotated[
+        tuple[str, ...],
+        Meta(
+            description="The non-public networks, such as `10.1.0.0/16`, in which SNS and Zaqar "
+            "may deliver to HTTP subscribers, on any port."
+        ),
+    ] = ()
+    delivery_ports: Annotated[
+        tuple[Annotated[int, Meta(ge=1, le=65535)], ...],
+        Meta(description="The ports of public HTTP subscribers, in addition to 80 and 443."),
+    ] = ()
+
+    def __post_init__(self) -> None:
+        try:
+            self.delivery_networks()
+        except ValueError as error:
+            raise ValueError(f"delivery_allow is invalid: {error}") from None
+
+    def delivery_networks(self) -> tuple[Network, ...]:
+        """Return `delivery_allow` as IP networks."""
+        return tuple(ipaddress.ip_network(text) for text in self.delivery_allow)

@@ -117,6 +117,9 @@ class Subscription(msgspec.Struct, frozen=True, omit_defaults=True):
     Attributes:
         source: `topic:NAME` or `queue:NAME`. The record's key is `SOURCE/ID`.
         expires_ms: The end of the subscription's lifetime, or 0 if it has none.
+        owner: For SNS, the account number of the subscriber.
+        site: For SNS, the URL at which the subscriber reached the API. It starts the URLs in
+            notifications.
     """
 
     source: str
@@ -127,6 +130,15 @@ class Subscription(msgspec.Struct, frozen=True, omit_defaults=True):
     expires_ms: int = 0
     confirmed: bool = False
     attributes: dict[str, str] = {}
+    owner: str = ""
+    site: str = ""
+
+
+class SigningKey(msgspec.Struct, frozen=True, array_like=True):
+    """A private key in DER, and its certificate in PEM."""
+
+    private_key: bytes
+    certificate: bytes
 
 
 class MoveTask(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -167,6 +179,7 @@ class Entry(msgspec.Struct, omit_defaults=True):
     deduplications: dict[str, Deduplication | None] = {}
     claims: dict[str, Claim | None] = {}
     quotas: dict[str, int | None] = {}
+    signing_keys: dict[str, SigningKey | None] = {}
     purged: list[str] = []
     messages: list[Message] = []
     removed: list[tuple[str, int]] = []

@@ -16,6 +16,7 @@ from queued.engine.records import (
     Message,
     MoveTask,
     Queue,
+    SigningKey,
     Subscription,
     Topic,
 )
@@ -98,6 +99,7 @@ class ProjectState:
         self.deduplications = Table[Deduplication]("deduplications")
         self.claims = Table[Claim]("claims")
         self.quotas = Table[int]("quotas")
+        self.signing_keys = Table[SigningKey]("signing_keys")
         self.indexes: dict[str, MessageIndex] = {}
         self.message_count = 0
         self.message_bytes = 0

@@ -1,0 +1,1 @@
+"""The Amazon SNS API: topics, subscriptions and the fan-out of published messages."""
