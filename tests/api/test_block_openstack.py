@@ -235,6 +235,7 @@ def test_image_and_volume_conversions_copy_no_data(
         assert download_range(sdk, image_id, start, length) == zeros[:length]
 
 
+@pytest.mark.long
 def test_restored_backup_matches_source_image(
     blocks: RunningCloud, sdk: Connection, tmp_path: Path
 ) -> None:

@@ -103,6 +103,7 @@ def test_awscli_uses_multipart_for_large_files(cloud: RunningCloud, tmp_path: Pa
     assert (tmp_path / "back.bin").read_bytes() == source.read_bytes()
 
 
+@pytest.mark.long
 def test_s3cmd_stores_and_returns_a_tree(cloud: RunningCloud, tree: Path, tmp_path: Path) -> None:
     """s3cmd has its own request signer and integrity checks.
 
@@ -158,6 +159,7 @@ def install_restic() -> str:
     return path
 
 
+@pytest.mark.long
 def test_restic_backs_up_and_checks_every_byte(
     cloud: RunningCloud, tree: Path, tmp_path: Path
 ) -> None:

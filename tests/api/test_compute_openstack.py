@@ -142,6 +142,7 @@ def test_openstacksdk_boots_attaches_and_removes(cloud: RunningCloud) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_volume_backed_server_snapshot_clone_and_rebuild(cloud: RunningCloud) -> None:
     """The image has no data and refers to a snapshot, which the second server boots from."""
     process = cloud.run(sys.executable, "-c", VOLUME_BACKED_SCRIPT)

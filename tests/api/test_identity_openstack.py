@@ -104,6 +104,7 @@ def names(rows: list[dict[str, Any]], column: str = "Name") -> set[str]:
     return {row[column] for row in rows}
 
 
+@pytest.mark.long
 def test_domains_projects_and_tags(client: OpenStackCli) -> None:
     """Covers create, nest, tag, update and delete. Deleting a resource in use is rejected."""
     domain = client.run_json("domain create day --description", "a day's domain")
@@ -125,6 +126,7 @@ def test_domains_projects_and_tags(client: OpenStackCli) -> None:
     assert "No Domain" in client.refused("domain show day")
 
 
+@pytest.mark.long
 def test_users_groups_and_roles(client: OpenStackCli) -> None:
     """Covers project, domain and system grants, including inherited and implied ones."""
     domain = client.run_json("domain create staff")
@@ -164,6 +166,7 @@ def test_users_groups_and_roles(client: OpenStackCli) -> None:
     client.do("domain delete staff")
 
 
+@pytest.mark.long
 def test_catalog_and_limits(client: OpenStackCli) -> None:
     """Covers regions, services, endpoints, registered limits and limits."""
     assert {"identity", "object-store"} <= names(client.run_json("catalog list"), "Type")

@@ -50,6 +50,7 @@ def connection(cloud: RunningCloud) -> Connection:
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")
+@pytest.mark.long
 def test_openstacksdk_image_workflow(cloud: RunningCloud, tmp_path: Path) -> None:
     """Covers upload, find, update, share, tag, download, import and volume round trip."""
     sdk = connection(cloud)

@@ -63,6 +63,7 @@ def wait_until(probe: Any, expected: Any) -> None:
         time.sleep(0.1)
 
 
+@pytest.mark.long
 def test_network_router_and_floating_ip_workflow(sdk: Connection) -> None:
     """Networks, a router with a gateway, a port and a floating IP are created and deleted."""
     net = sdk.network
@@ -101,6 +102,7 @@ def test_network_router_and_floating_ip_workflow(sdk: Connection) -> None:
     assert [network.name for network in net.networks(name="inner")] == []
 
 
+@pytest.mark.long
 def test_concurrent_ports_get_unique_addresses(sdk: Connection, cloud: RunningCloud) -> None:
     """Clients create ports while the API is killed. No address is duplicated or lost."""
     net = sdk.network

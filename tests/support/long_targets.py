@@ -139,7 +139,8 @@ TARGETS = {
     "clients-openstack": Target(
         "OpenStack clients, Ansible and the commands in the guides",
         """api/test_ansible.py api/test_block_backup_target.py api/test_block_openstack.py
-        api/test_compute_openstack.py api/test_doc_pages.py api/test_image_clients.py""",
+        api/test_compute_openstack.py api/test_doc_pages.py api/test_image_clients.py
+        api/test_identity_openstack.py api/test_network_openstack.py""",
     ),
     "clients-stacks": Target(
         "Heat's API suite and orchestration clients",
@@ -195,6 +196,10 @@ TARGETS = {
     "ha-database": Target(
         "High availability: `ha enable` and `ha replace`, killed at each step",
         "ha/test_database_cluster.py",
+    ),
+    "optional-services": Target(
+        "The example service, and disabled services on a joining node",
+        "system/test_example_service.py system/test_optional_services.py",
     ),
     "backup": Target("Backup and restore of real clouds", "operations/test_backup.py"),
     "upgrade": Target("Upgrades and rollbacks of real clouds", "operations/test_upgrade.py"),

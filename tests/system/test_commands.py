@@ -180,6 +180,7 @@ def test_port_in_use_is_reported(cloud: RunningCloud, tmp_path: Path) -> None:
     assert json.loads(other.command("status", "--json"))["running"] is False
 
 
+@pytest.mark.long
 def test_two_clouds_run_independently(cloud: RunningCloud, tmp_path: Path) -> None:
     """Each has its own data, port and credentials, and stopping one spares the other."""
     other = RunningCloud(tmp_path / "other")
@@ -298,6 +299,7 @@ def test_failed_start_reports_the_cause_and_leaves_nothing_running(tmp_path: Pat
     assert json.loads(second.command("status", "--json"))["running"] is False
 
 
+@pytest.mark.long
 def test_terminated_benchmark_stops_its_cloud(tmp_path: Path) -> None:
     """Its scratch files are also removed, at any stage of the run."""
     command = [BIN / "ringstack", "bench", "object", "--scratch", tmp_path, "--seconds", "60"]

@@ -222,6 +222,7 @@ def test_deleting_a_project_deletes_its_notes_and_limits(admin: Client) -> None:
     admin.expect(200, "GET", f"{NOTES}/{admin_note['id']}")
 
 
+@pytest.mark.long
 def test_disabled_service_keeps_its_data(cloud: RunningCloud, admin: Client) -> None:
     path = f"{NOTES}/{admin.create_note('kept')['id']}"
     cloud.down()
@@ -234,6 +235,7 @@ def test_disabled_service_keeps_its_data(cloud: RunningCloud, admin: Client) -> 
     admin.expect(200, "GET", path)
 
 
+@pytest.mark.long
 def test_checks_that_follow_the_list_accept_the_service(source: Path) -> None:
     files = ("unit/core/test_migration.py", "unit/core/test_data_format.py")
     files += ("unit/apid/test_services.py", "security/test_access_matrix.py")

@@ -91,6 +91,7 @@ def api(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Api]:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_upload_interrupted_by_a_kill_can_be_repeated(api: Api) -> None:
     """The process dies with half the data received, and its successor requeues the image."""
     image, data = api.new(), os.urandom(24 * MIB)
@@ -134,6 +135,7 @@ def test_interrupted_import_completes_or_can_be_repeated(api: Api, delay_s: floa
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_deletes_complete_and_active_images_survive_a_kill(api: Api) -> None:
     """The process is killed right after it responds to the deletes."""
     data = os.urandom(5 * MIB)

@@ -110,6 +110,7 @@ def test_disabled_services_keep_their_data_and_catalog_ids(running: RunningCloud
     assert admin.call(f"/network/v2.0/networks/{network['id']}")["network"]["name"] == "kept"
 
 
+@pytest.mark.long
 def test_a_joining_node_inherits_disabled_services(running: RunningCloud, tmp_path: Path) -> None:
     addresses = [f"127.0.0.1:{free_port('127.0.0.1')}" for _ in range(2)]
     running.up("--devices", "3", "--cluster-listen", addresses[0], "--without", "telemetry")

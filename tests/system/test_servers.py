@@ -31,7 +31,7 @@ PNG = b"\x89PNG"
 RECOVERY_TIMEOUT_S = 30.0
 GUEST_TIMEOUT_S = 240.0  # An emulated guest boots in seconds, or in a minute on a busy machine.
 VICTIMS = ("compute", "network", "apid", "blockd")
-LONG_SUITE_VICTIMS = {"network", "blockd"}  # These victims are tested only in the long suite.
+LONG_SUITE_VICTIMS = {"compute", "network", "blockd"}  # These are tested only in the long suite.
 
 
 @pytest.fixture(scope="module")

@@ -92,6 +92,7 @@ def test_newer_data_is_rejected_before_anything_is_opened(cloud: RunningCloud) -
     path.write_text(json.dumps(settings))
 
 
+@pytest.mark.long
 def test_storage_starts_without_the_database(
     cloud: RunningCloud, database_server: PostgresServer
 ) -> None:

@@ -248,6 +248,7 @@ def test_group_snapshots_are_consistent_despite_kills(cloud: RunningCloud, tmp_p
         device.detach()
 
 
+@pytest.mark.long
 def test_volume_is_exported_over_tls_and_at_past_states(
     cloud: RunningCloud, tmp_path: Path
 ) -> None:

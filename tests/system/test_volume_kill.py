@@ -134,6 +134,7 @@ def test_killed_writer_leaves_a_prefix_of_its_writes(cloud: RunningCloud) -> Non
     assert number > 100
 
 
+@pytest.mark.long
 def test_paused_writer_is_fenced_when_it_resumes(cloud: RunningCloud) -> None:
     """The writer gets a fencing error, and none of its later writes become visible."""
     create_volume(cloud.data, "w")
