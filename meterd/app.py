@@ -6,6 +6,7 @@ from functools import partial
 
 from authd.identity_api import roles_of
 from core.installation import api_url
+from core.rpc.queue_client import QueueClient
 from core.service.context import ServiceContext
 from core.service.definition import ServiceDefinition
 from meterd.accounting.record import UsageRecorder
@@ -50,6 +51,7 @@ async def open_service(context: ServiceContext) -> Service:
         buckets_of=None if store is None else partial(list_bucket_names, store),
         mailer=Mailer(context.config.smtp),
         console_url=f"{api_url(context.config)}/console",
+        queues=context.find(QueueClient),
     )
     await insert_defaults(service)
     recorder, counter = UsageRecorder(service), RequestCounter(service)

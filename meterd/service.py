@@ -11,6 +11,7 @@ from core.api.context import RequestContext
 from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
+from core.rpc.queue_events import InternalClient
 from core.service import base
 from core.sql.database import Connection
 from meterd.contract import Measures
@@ -57,6 +58,7 @@ class Service(base.BaseService):
     searches: SearchLimiter = field(default_factory=SearchLimiter)
     mailer: Mailer = field(default_factory=Mailer)
     console_url: str = "/console"  # For the links in e-mail notifications.
+    queues: InternalClient | None = None  # None if the queue service is disabled.
 
     def context(self, project_id: str, user_id: str) -> RequestContext:
         """Return a context with member rights, for alarm actions on the owner's behalf."""

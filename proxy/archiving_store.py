@@ -34,6 +34,7 @@ from proxy.archive_names import (
     prefix_of,
 )
 from proxy.encryption.bucket_default import ATTRIBUTE as ENCRYPTION
+from proxy.notification.rules import ATTRIBUTE as NOTIFICATION
 from store.contract import AttributeChange, Check, Finish, Store
 from store.record import (
     OBJECTS,
@@ -63,8 +64,8 @@ class ArchivingStore:
     one, set `copy_store` to the encrypting store.
 
     `propagation_s` is the number of seconds for which other processes may use stale container
-    attributes. A request that sets an archive or default encryption waits that long before it
-    returns.
+    attributes. A request that sets an archive, default encryption or notification rules waits that
+    long before it returns.
     """
 
     def __init__(self, store: Store, env: Env, *, propagation_s: float = 0.0) -> None:
@@ -122,7 +123,7 @@ class ArchivingStore:
         return is_new
 
     async def update_container(self, account: str, container: str, change: AttributeChange) -> None:
-        """Update a container, and wait for a new archive or encryption to propagate."""
+        """Update a container, and wait for the settings that govern writes to propagate."""
         await self._store.update_container(account, container, change)
         if _needs_propagation(change):
             await asyncio.sleep(self._propagation_s)
@@ -373,8 +374,8 @@ class ArchivingStore:
 
 
 def _needs_propagation(change: AttributeChange) -> bool:
-    """Return True if a change sets an archive or default encryption."""
-    return bool(change.get(ARCHIVE) or change.get(ENCRYPTION))
+    """Return True if a change sets an archive or default encryption, or changes notifications."""
+    return bool(change.get(ARCHIVE) or change.get(ENCRYPTION)) or NOTIFICATION in change
 
 
 class _ReplacedError(PreconditionFailed):

@@ -17,12 +17,17 @@ from urllib.parse import quote, urlsplit
 from core.auth.identity_address import locate_identity_service
 from core.auth.identity_client import IdentityLink
 from core.auth.keyring import load_when_ready
+from core.format_record import is_active
 from core.http.forwarded import TrustedProxies
 from core.http.server import HttpServer
 from core.http.server_certificate import tls_context
 from core.installation import Config, Installation, Secrets, has_queues, has_telemetry
 from core.observability.log import AccessLog
-from core.observability.metric_catalog import RECORD_CACHE_HITS, RECORD_CACHE_SIZE
+from core.observability.metric_catalog import (
+    BUCKET_EVENTS_DROPPED,
+    RECORD_CACHE_HITS,
+    RECORD_CACHE_SIZE,
+)
 from core.observability.metrics import Metrics
 from core.real import RealEnv
 from core.rpc.queue_client import QueueClient
@@ -35,6 +40,9 @@ from proxy.encryption.bucket_default import BucketEncryption
 from proxy.encryption.master_keys import FileMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.iam_relay import IamRelay
+from proxy.notification.notifier import Notifier
+from proxy.notification.rules import SHARED_FORMAT
+from proxy.notification.store import NotifyingStore
 from proxy.queue_routing import start_daemon_when_needed
 from proxy.quota import Quotas
 from proxy.router import Router
@@ -67,7 +75,11 @@ async def serve(data: Path, number: int) -> None:
     cache = RecordCache(cluster)
     store = ClusterStore(cluster, shard_limits=ShardLimits(rows=config.shard_rows), cache=cache)
     metrics = Metrics(
-        lambda: [RECORD_CACHE_HITS.sample(cache.hits), RECORD_CACHE_SIZE.sample(cache.size_bytes)]
+        lambda: [
+            RECORD_CACHE_HITS.sample(cache.hits),
+            RECORD_CACHE_SIZE.sample(cache.size_bytes),
+            BUCKET_EVENTS_DROPPED.sample(notifier.dropped),
+        ]
     )
     access = AccessLog()
     identity = await identity_link(installation, env, secrets)
@@ -75,7 +87,10 @@ async def serve(data: Path, number: int) -> None:
     identity.start()
     masters = FileMasterKeys(installation.object_keys)
     queues = QueueClient.local(env, installation) if has_queues(config) else None
-    archiving = ArchivingStore(store, env, propagation_s=CACHE_S)
+    notifier = Notifier(
+        env, store, queues, config.region, partial(is_active, installation, SHARED_FORMAT)
+    )
+    archiving = ArchivingStore(NotifyingStore(store, env, notifier), env, propagation_s=CACHE_S)
     encrypted = EncryptedStore(
         archiving,
         env,
@@ -94,6 +109,7 @@ async def serve(data: Path, number: int) -> None:
         access,
         is_healthy=cluster.is_mostly_reachable,
         cached=store.cached,
+        notifier=notifier,
     )
     router.relay, router.queues = IamRelay(api), queues
     server = HttpServer(
@@ -151,6 +167,7 @@ def create_router(  # noqa: PLR0913
     *,
     is_healthy: Callable[[], bool] = lambda: True,
     cached: CachedReads | None = None,
+    notifier: Notifier | None = None,
 ) -> Router:
     """Create the router that serves S3 and Swift from one store.
 
@@ -168,6 +185,7 @@ def create_router(  # noqa: PLR0913
         classes=storage_class.validate_mapping(config.storage_classes, store.policies),
         quotas=quotas,
     )
+    s3.notifier = notifier
     router = Router(
         env,
         s3,

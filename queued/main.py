@@ -27,6 +27,7 @@ from core.runtime import daemon
 from proxy.authenticator import Authenticator, RpcAuthenticator
 from proxy.encryption.master_keys import FileMasterKeys
 from queued import usage
+from queued.internal import InternalApi
 from queued.peers import CONNECT_TIMEOUT_S, Peers
 from queued.server import Api, QueueServer
 from queued.service import QueueService, Worker
@@ -46,6 +47,7 @@ def create_apis(service: QueueService, authenticator: Authenticator, region: str
     """Create the APIs, by their names in `queue_wire`."""
     apis: dict[str, Api] = {}
     apis[wire.ZAQAR] = ZaqarApi(service, authenticator, region)
+    apis[wire.INTERNAL] = InternalApi(service, authenticator, region)
     return apis
 
 

@@ -114,6 +114,10 @@ RECORD_CACHE_HITS = _requests.counter(
 RECORD_CACHE_SIZE = _requests.gauge(
     "record_cache_size_bytes", "Memory that the record cache of a proxy uses."
 )
+BUCKET_EVENTS_DROPPED = _requests.counter(
+    "bucket_events_dropped_total",
+    "Bucket events whose queue or topic was missing or denied the bucket.",
+)
 STORAGE_CALLS = _requests.counter(
     "storage_calls_total",
     "Calls that a storage daemon received from proxies and from background work.",

@@ -79,6 +79,12 @@ class RequestScope:
 _CURRENT: ContextVar[RequestScope | None] = ContextVar("request_scope", default=None)
 
 
+def current_context() -> dict[str, Any]:
+    """Return the context of the current request, or an empty dictionary if there is none."""
+    scope = _CURRENT.get()
+    return {} if scope is None else scope.context
+
+
 def current_request_id() -> str:
     """Return the ID of the current request, or of the request that started the current job.
 

@@ -20,8 +20,6 @@ LOG_SCHEMES = frozenset({"log", "test"})
 WEB_SCHEMES = frozenset({"http", "https"})
 TRUST_PREFIX = "trust+"
 UNSUPPORTED_SCHEMES = {
-    "zaqar": "this cloud has no message queues",
-    "trust+zaqar": "this cloud has no message queues",
     "trust+heat": "they require load balancers, which this cloud does not have",
 }
 NO_VERIFY_OPTION = "aodh-alarm-ssl-verify=0"
@@ -72,7 +70,7 @@ def recipient_of(url: str) -> str | None:
 
 
 def check(url: str, allow: Iterable[Network], ports: Container[int], *, is_admin: bool) -> None:
-    """Validate an action URL other than `mailto:`.
+    """Validate an action URL other than `mailto:` and those of `queue_action`.
 
     Raises:
         Fault: 400 if the URL is unusable, 401 if only administrators may use it, or 501 if it is

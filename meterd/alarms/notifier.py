@@ -18,10 +18,11 @@ from core.http.ssrf import parse_url
 from core.jobs.queue import Job, JobQueue, Requester
 from core.jobs.worker import Finish, JobHandler
 from core.json_types import JsonObject
+from core.rpc.queue_events import send_document
 from core.sql import rows
 from core.sql.database import Connection, after_commit
 from core.timestamps import format_naive_short
-from meterd.alarms import action, alarms, email_action
+from meterd.alarms import action, alarms, email_action, queue_action
 from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision
 from meterd.service import Service
@@ -145,6 +146,9 @@ async def _deliver(service: Service, row: JobRow, url: str, payload: JsonObject)
     if (recipient := action.recipient_of(url)) is not None:
         await email_action.deliver(service, row, recipient, payload)
         return
+    if queue_action.is_queue_action(url):
+        await _post_to_queue(service, row, url, payload)
+        return
     target = action.internal_action(url)
     if target is not None:
         await _send_signal(service, row, target, payload)
@@ -168,12 +172,26 @@ async def _send_signal(
     """
     owner = row["project_id"], row["user_id"]
     if target.as_owner:
-        async with service.database.read() as db:
-            roles = await service.roles_of(db, *owner)
-        if not roles:
-            raise Refused("Forbidden", "the alarm owner no longer has write access to the project")
+        await _require_write_access(service, row)
     status, _ = await service.apps.request(service.context(*owner), "POST", target.path, payload)
     _raise_for_status(status)
+
+
+async def _post_to_queue(service: Service, row: JobRow, url: str, payload: JsonObject) -> None:
+    """Post to a Zaqar queue, with a signed URL or with the permissions of the alarm's owner."""
+    if service.queues is None:
+        raise Refused("Disabled", "message queues are disabled")
+    document = queue_action.document_of(url, row["project_id"], row["subject_id"], payload)
+    if document.signed_url is None:
+        await _require_write_access(service, row)
+    await send_document(service.queues, document)
+
+
+async def _require_write_access(service: Service, row: JobRow) -> None:
+    async with service.database.read() as db:
+        roles = await service.roles_of(db, row["project_id"], row["user_id"])
+    if not roles:
+        raise Refused("Forbidden", "the alarm owner no longer has write access to the project")
 
 
 def _raise_for_status(status: int) -> None:

@@ -35,6 +35,7 @@ from proxy.audit import name_caller
 from proxy.authenticator import Authenticator
 from proxy.bucket_directory import BucketDirectory, BucketLocation
 from proxy.caller import ANONYMOUS_IDENTITY, AccessKey, Identity
+from proxy.notification.notifier import Notifier
 from proxy.quota import Quotas
 from proxy.s3 import (
     access,
@@ -50,6 +51,7 @@ from proxy.s3 import (
     metadata,
     multipart,
     multipart_listing,
+    notification,
     object_lock,
     post,
     sigv2,
@@ -124,6 +126,8 @@ def _handlers() -> dict[str, Handler]:
         "GetBucketCors": cors_handlers.get_bucket_cors,
         "PutBucketCors": cors_handlers.put_bucket_cors,
         "DeleteBucketCors": cors_handlers.delete_bucket_cors,
+        "GetBucketNotificationConfiguration": notification.get_bucket_notification,
+        "PutBucketNotificationConfiguration": notification.put_bucket_notification,
         "GetBucketWebsite": website_endpoint.get_bucket_website,
         "PutBucketWebsite": website_endpoint.put_bucket_website,
         "DeleteBucketWebsite": website_endpoint.delete_bucket_website,
@@ -200,6 +204,7 @@ class S3Api:
         self._env = env
         self._authenticator = authenticator
         self.region = region
+        self.notifier: Notifier | None = None  # The notifier of a `NotifyingStore` below `store`.
         self._classes = classes
         self._domains = tuple(domain.lower() for domain in domains)
         self._hosts: dict[bytes, str] = {}
@@ -330,6 +335,7 @@ class S3Api:
             directory=self._directory,
         )
         call.accounts = self._authenticator
+        call.notifier = self.notifier
         call.method = request.method
         call.peer = request.peer
         call.region = self.region

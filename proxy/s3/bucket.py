@@ -49,7 +49,6 @@ UNSET_ERROR_CODES = {
 DEFAULT_DOCUMENTS = {
     "GetBucketAccelerateConfiguration": document("AccelerateConfiguration"),
     "GetBucketLogging": document("BucketLoggingStatus"),
-    "GetBucketNotificationConfiguration": document("NotificationConfiguration"),
     "GetBucketRequestPayment": document(
         "RequestPaymentConfiguration", element("Payer", "BucketOwner")
     ),
@@ -57,7 +56,6 @@ DEFAULT_DOCUMENTS = {
 # Operations that accept only the default value, with the root element of their document.
 DEFAULT_ONLY_OPERATIONS = {
     "PutBucketLogging": "BucketLoggingStatus",
-    "PutBucketNotificationConfiguration": "NotificationConfiguration",
     "PutBucketRequestPayment": "RequestPaymentConfiguration",
 }
 

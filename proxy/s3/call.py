@@ -15,6 +15,7 @@ from proxy.accounts import Accounts, NullAccounts
 from proxy.authorization import AuthorizationResult
 from proxy.bucket_directory import BucketDirectory, BucketLocation
 from proxy.caller import Identity
+from proxy.notification.notifier import Notifier
 from proxy.quota import Quotas
 from proxy.s3.errors import S3Error
 from proxy.s3.payload import Payload
@@ -49,6 +50,7 @@ class Call:
         "key",
         "location",
         "method",
+        "notifier",
         "peer",
         "query",
         "quotas",
@@ -73,6 +75,7 @@ class Call:
         self.store = store
         self.directory = directory or BucketDirectory(env, store)
         self.accounts: Accounts = NullAccounts()
+        self.notifier: Notifier | None = None
         self.quotas = quotas
         self.env = env
         self.bucket, self.key = target

@@ -133,8 +133,8 @@ TARGETS = {
     "autoscaling": Target("OpenStack's autoscaling scenarios", "api/test_scaling.py"),
     "clients-s3": Target(
         "S3 and Swift clients, SDKs and reverse proxies",
-        """api/test_bucket_programs.py api/test_clients.py api/test_reverse_proxies.py
-        api/test_s3_responses.py""",
+        """api/test_bucket_events.py api/test_bucket_programs.py api/test_clients.py
+        api/test_reverse_proxies.py api/test_s3_responses.py""",
     ),
     "clients-openstack": Target(
         "OpenStack clients, Ansible and the commands in the guides",

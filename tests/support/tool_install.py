@@ -67,6 +67,16 @@ def go(directory: Path, module: str, release: str = "local") -> Path:
     return binary
 
 
+def conda(directory: Path, *packages: str) -> Path:
+    """Return `directory`, after installing packages from conda-forge there with micromamba."""
+    stamp, requirements = directory / STAMP, "\n".join(packages)
+    with install_lock():
+        if not stamp.exists() or stamp.read_text() != requirements:
+            run("micromamba", "create", "-y", "-q", "-p", directory, "-c", "conda-forge", *packages)
+            stamp.write_text(requirements)
+    return directory
+
+
 def environment(directory: Path, *packages: str) -> Path:
     """Return the `bin` directory of a virtual environment with the PyPI packages."""
     stamp = directory / STAMP

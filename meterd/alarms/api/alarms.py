@@ -18,7 +18,7 @@ from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql.database import Connection
 from core.sql.paging import Column, PageRequest, fetch_page
-from meterd.alarms import action, alarms
+from meterd.alarms import action, alarms, queue_action
 from meterd.alarms.alarms import CHANGES
 from meterd.alarms.api.view import (
     ALL_PROJECTS_RULE,
@@ -29,7 +29,7 @@ from meterd.alarms.api.view import (
     restricted_project,
 )
 from meterd.alarms.definition import STATES, AlarmDefinition, parse_alarm
-from meterd.alarms.fault import invalid, not_authorized
+from meterd.alarms.fault import invalid, not_authorized, not_implemented
 from meterd.alarms.query import (
     ALARM_FIELDS,
     CHANGE_FIELDS,
@@ -149,6 +149,9 @@ class Alarms(Component):
         return definition
 
     def _check_action(self, call: ApiRequest, url: str) -> None:
+        if queue_action.is_queue_action(url):
+            self._check_queue_action(url)
+            return
         if (recipient := action.recipient_of(url)) is None:
             webhooks = settings_of(self._service).webhooks
             is_admin = restricted_project(call) is None
@@ -156,6 +159,14 @@ class Alarms(Component):
             return
         try:
             check_recipient(self._service.mailer.settings, recipient)
+        except Refused as error:
+            raise bad_request(f"Unsupported action {url[:80]}: {error.message}.") from None
+
+    def _check_queue_action(self, url: str) -> None:
+        if self._service.queues is None:
+            raise not_implemented("Zaqar actions are not supported: message queues are disabled.")
+        try:
+            queue_action.document_of(url, "", "", {})
         except Refused as error:
             raise bad_request(f"Unsupported action {url[:80]}: {error.message}.") from None
 

@@ -59,7 +59,12 @@ STORED_RECORDS = (
     "volume.state:VolumeState",
 )
 # Add an entry for each new version. Never change an entry that has been published.
-FINGERPRINTS = {2: "364859ab59c9005b", 3: "f9a29e50aa1bd1f0", 4: "dd3f948c865c1c97"}
+FINGERPRINTS = {
+    2: "364859ab59c9005b",
+    3: "f9a29e50aa1bd1f0",
+    4: "dd3f948c865c1c97",
+    5: "dd3f948c865c1c97",
+}
 
 
 def resolve(path: str) -> object:

@@ -165,7 +165,7 @@ def test_invalid_definition_is_rejected(
 @pytest.mark.parametrize(
     ("given", "what"),
     [
-        (event_alarm(ok_actions=["zaqar://?queue_name=a"]), "message queues"),
+        (event_alarm(ok_actions=["trust+zaqar://?queue_name=a"]), "queues are disabled"),
         (event_alarm(ok_actions=["trust+heat://"]), "load balancers"),
         (event_alarm(ok_actions=["https://a.test/?aodh-alarm-ssl-verify=0"]), "always verified"),
     ],

@@ -67,6 +67,7 @@ class Harness:
             self.gate.callers[name] = identity
             self.gate.keys[f"KEY{name}"] = AccessKey("secret", identity)
         self.tls_version = ""
+        self.allows_server_errors = False
         self.rebuild_apis()
         assert self.s3("PUT", BUCKET).status == 200
 
@@ -118,7 +119,7 @@ class Harness:
         content = response.body
         if not isinstance(content, bytes):
             content = b"".join([bytes(piece) async for piece in content])
-        assert response.status < 500, content
+        assert response.status < 500 or self.allows_server_errors, content
         return Reply(response.status, {k.lower(): v for k, v in response.headers}, content)
 
     def configure(self, change: dict[str, str | None], bucket: str = BUCKET) -> None:

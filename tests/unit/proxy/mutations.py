@@ -60,6 +60,8 @@ def s3(method, target, headers=None, body=b""):
 
         filled = {name: fill(value) for name, value in (headers or {}).items()}
         reply = state.cloud.s3(method, fill(target), filled, fill(body.decode()).encode())
+        if b"<Code>ServiceUnavailable</Code>" in reply.body:
+            return 503
         return 403 if b"<Code>AccessDenied</Code>" in reply.body else reply.status
 
     return send

@@ -259,9 +259,9 @@ def test_unimplemented_features_can_be_disabled(s3, bucket):
     target = {"LoggingEnabled": {"TargetBucket": bucket, "TargetPrefix": ""}}
     with pytest.raises(ClientError, match="NotImplemented"):
         s3.put_bucket_logging(Bucket=bucket, BucketLoggingStatus=target)
-    queue = {"QueueConfigurations": [{"QueueArn": "a", "Events": ["s3:ObjectCreated:*"]}]}
+    bridge = {"EventBridgeConfiguration": {}}
     with pytest.raises(ClientError, match="NotImplemented"):
-        s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration=queue)
+        s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration=bridge)
     payer = {"Payer": "Requester"}
     with pytest.raises(ClientError, match="NotImplemented"):
         s3.put_bucket_request_payment(Bucket=bucket, RequestPaymentConfiguration=payer)

@@ -1,0 +1,1 @@
+"""Bucket notifications: events about S3 and Swift writes, sent to queues and topics."""

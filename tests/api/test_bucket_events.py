@@ -1,0 +1,115 @@
+"""Tests of bucket notifications and alarm actions on a real cloud."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import boto3
+import pytest
+
+from tests.api.test_bucket_programs import PROGRAMS, TOOLS_DIR, needs
+from tests.support import tool_install
+from tests.support.running_cloud import RunningCloud, kill
+from tests.system.swift import Swift
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
+
+def client(cloud: RunningCloud, service: str) -> Any:
+    env = cloud.env
+    return boto3.client(
+        service,
+        endpoint_url=env["AWS_ENDPOINT_URL"],
+        region_name=env["AWS_REGION"],
+        aws_access_key_id=env["AWS_ACCESS_KEY_ID"],
+        aws_secret_access_key=env["AWS_SECRET_ACCESS_KEY"],
+    )
+
+
+def drain(sqs: Any, url: str, wait_s: int = 2) -> Iterator[dict[str, Any]]:
+    """Receive and delete messages until the queue is empty, and yield their JSON bodies."""
+    options = {"QueueUrl": url, "MaxNumberOfMessages": 10, "WaitTimeSeconds": wait_s}
+    while messages := sqs.receive_message(**options).get("Messages"):
+        for message in messages:
+            sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
+            yield json.loads(message["Body"])
+
+
+def events(sqs: Any, url: str) -> list[tuple[str, str]]:
+    records = [record for body in drain(sqs, url) for record in body.get("Records", ())]
+    return sorted((record["eventName"], record["s3"]["object"]["key"]) for record in records)
+
+
+@needs("micromamba")
+def test_terraform_connects_a_bucket_to_a_queue(cloud: RunningCloud, tmp_path: Path) -> None:
+    """A second plan is empty, S3 and Swift writes arrive, and destroy leaves nothing."""
+    prefix = tool_install.conda(
+        TOOLS_DIR / "terraform-aws", "terraform", "terraform-provider-aws=5"
+    )
+    shutil.copy(PROGRAMS / "events.tf", tmp_path)
+
+    def terraform(action: str, *options: str) -> None:
+        flags = ("-no-color", "-input=false", *options)
+        cloud.run(prefix / "bin" / "terraform", action, *flags, cwd=tmp_path)
+
+    terraform("init", f"-plugin-dir={prefix / 'plugins'}")
+    terraform("apply", "-auto-approve")
+    terraform("plan", "-detailed-exitcode")
+    s3, sqs, bucket = client(cloud, "s3"), client(cloud, "sqs"), "terraformed-events"
+    url = sqs.get_queue_url(QueueName="events")["QueueUrl"]
+    for key in ("in/s3.txt", "in/filtered.jpg"):
+        s3.put_object(Bucket=bucket, Key=key, Body=b"s3")
+    with Swift(cloud) as swift:
+        assert swift.put(f"{bucket}/in/swift.txt", b"swift") == 201
+        assert swift.delete(f"{bucket}/in/s3.txt") == 204
+    assert events(sqs, url) == [
+        ("ObjectCreated:Put", "in/s3.txt"),
+        ("ObjectCreated:Put", "in/swift.txt"),
+        ("ObjectRemoved:Delete", "in/s3.txt"),
+    ]
+    terraform("destroy", "-auto-approve")
+    assert not sqs.list_queues().get("QueueUrls")
+    assert not client(cloud, "sns").list_topics()["Topics"]
+    assert bucket not in cloud.run("aws", "s3", "ls").stdout
+
+
+def test_acknowledged_writes_have_events_on_every_proxy(cloud: RunningCloud) -> None:
+    """The proxies have cached the old settings, and the queue daemon is killed once."""
+    s3, sqs, bucket = client(cloud, "s3"), client(cloud, "sqs"), "acknowledged"
+    s3.create_bucket(Bucket=bucket)
+    url = sqs.create_queue(QueueName="acknowledged")["QueueUrl"]
+    arn = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]["QueueArn"]
+    configuration = {"QueueConfigurations": [{"QueueArn": arn, "Events": ["s3:ObjectCreated:*"]}]}
+    connections = [Swift(cloud) for _ in range(8)]
+    assert {swift.put(f"{bucket}/before") for swift in connections} == {201}
+    s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration=configuration)
+    statuses = {}
+    for number in range(80):
+        if number == 40:
+            kill(cloud.pid("queued"))
+        statuses[f"k{number}"] = connections[number % 8].put(f"{bucket}/k{number}")
+    for swift in connections:
+        swift.session.close()
+    assert (set(statuses.values()) <= {201, 503}, statuses["k79"]) == (True, 201)
+    acknowledged = {key for key, status in statuses.items() if status == 201}
+    assert acknowledged <= {key for _, key in events(sqs, url)}
+    sqs.delete_queue(QueueUrl=url)
+
+
+def test_alarm_posts_to_a_queue(cloud: RunningCloud) -> None:
+    sqs = client(cloud, "sqs")
+    url = sqs.create_queue(QueueName="alarms")["QueueUrl"]
+    alarm = ("openstack", "alarm")
+    definition = (
+        "--name=queued",
+        "--type=event",
+        "--alarm-action=trust+zaqar://?queue_name=alarms",
+    )
+    cloud.run(*alarm, "create", *definition, "--event-type=volume.create.end")
+    cloud.run("openstack", "volume", "create", "--size=1", "alarming")
+    assert next(drain(sqs, url, wait_s=20))["alarm_name"] == "queued"
+    sqs.delete_queue(QueueUrl=url)

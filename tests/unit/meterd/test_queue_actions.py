@@ -1,0 +1,84 @@
+"""Tests of the alarm actions that post to Zaqar queues."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from urllib.parse import urlencode
+
+import pytest
+
+from queued.engine import subscriptions
+from queued.zaqar import metadata
+from queued.zaqar.signed_urls import Grant
+from tests.support.alarm_definitions import metric_alarm
+from tests.support.internal_queues import InternalQueues
+from tests.support.telemetry_harness import TelemetryHarness
+from tests.unit.meterd.test_notifications import HIGH, LOW, failed_actions
+
+OTHER_PROJECT = "f" * 32
+
+
+@pytest.fixture
+def queues(site: TelemetryHarness) -> Iterator[InternalQueues]:
+    async def start() -> InternalQueues:
+        return InternalQueues(site.env)
+
+    client = site.run(start())
+    object.__setattr__(site.meterd, "queues", client)
+    yield client
+    object.__setattr__(site.meterd, "queues", None)
+
+
+def test_actions_post_into_the_alarms_project(site, metrics, queues) -> None:
+    """Posts are retried, subscribe only once, and stop when the owner leaves the project."""
+    urls = [
+        "trust+zaqar://?queue_name=alarms",
+        "zaqar://?topic=t&subscriber=http://a.test/&ttl=900",
+    ]
+    alarm = site.create_alarm(metric_alarm(alarm_actions=urls, ok_actions=urls))
+    project_id, topic_queue = alarm["project_id"], f"{alarm['alarm_id']}-t"
+    for metrics.values, queues.is_down in ((HIGH, True), (HIGH, False), (LOW, False)):
+        site.evaluate_alarms()
+    site.left.add(alarm["user_id"])
+    metrics.values = HIGH
+    site.evaluate_alarms()
+    for name in ("alarms", topic_queue):
+        payloads = site.run(queues.drain(project_id, name))
+        assert [payload["current"] for payload in payloads] == ["alarm", "ok"]
+    source, project = subscriptions.queue_source(topic_queue), queues.service.project(project_id)
+    (subscription,) = site.run(project.run(lambda t: list(subscriptions.listing(t, source))))
+    assert subscription.expires_ms - subscription.created_ms == 900_000
+    assert len(failed_actions(site, alarm)) == 2
+
+
+def test_only_a_valid_signed_url_reaches_another_project(site, metrics, queues) -> None:
+    def signed(method: str, **changes: str) -> str:
+        grant = Grant(("/v2/queues/q/messages",), (method,), OTHER_PROJECT, "2100-01-01T00:00:00")
+        signature = site.run(
+            queues.run(OTHER_PROJECT, lambda t: grant.signature(t, metadata.ensure_queue(t, "q")))
+        )
+        options = {"queue_name": "q", "project_id": OTHER_PROJECT, "signature": signature}
+        options |= {"paths": grant.paths[0], "methods": method, "expires": grant.expires}
+        return f"zaqar://?{urlencode(options | changes)}"
+
+    invalid = [signed("GET"), signed("GET", methods="POST"), signed("POST", queue_name="r")]
+    alarm = site.create_alarm(metric_alarm(alarm_actions=[signed("POST"), *invalid]))
+    metrics.values = HIGH
+    site.evaluate_alarms()
+    (payload,) = site.run(queues.drain(OTHER_PROJECT, "q"))
+    assert payload["alarm_id"] == alarm["alarm_id"]
+    assert {failure["action"] for failure in failed_actions(site, alarm)} == set(invalid)
+
+
+def test_invalid_actions_are_rejected(site, queues) -> None:
+    for url, reason in {
+        "zaqar://": "missing: topic",
+        "zaqar://?queue_name=q": "missing: project_id",
+        "zaqar://host?topic=t": "host",
+        "zaqar://?topic=t&ttl=59": "ttl must be",
+        "zaqar://?topic=t&subscriber=mailto:a@b.test": "no e-mail",
+        f"trust+zaqar://?queue_name=q&project_id={OTHER_PROJECT}": "unknown",
+        "trust+zaqar://?queue_name=~hidden": "queue_name must be",
+    }.items():
+        reply = site.alarming("POST", "/v2/alarms", metric_alarm(alarm_actions=[url]))
+        assert (reply.status, reason in str(reply.body)) == (400, True), url
