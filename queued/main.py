@@ -27,10 +27,12 @@ from core.runtime import daemon
 from proxy.authenticator import Authenticator, RpcAuthenticator
 from proxy.encryption.master_keys import FileMasterKeys
 from queued import usage
+from queued.delivery.worker import DeliveryWorker
 from queued.internal import InternalApi
 from queued.peers import CONNECT_TIMEOUT_S, Peers
 from queued.server import Api, QueueServer
-from queued.service import QueueService, Worker
+from queued.service import QueueService
+from queued.sns.api import SnsApi
 from queued.zaqar.api import ZaqarApi
 from store.cluster_store import ClusterStore
 from store.connect import connect
@@ -48,15 +50,8 @@ def create_apis(service: QueueService, authenticator: Authenticator, region: str
     apis: dict[str, Api] = {}
     apis[wire.ZAQAR] = ZaqarApi(service, authenticator, region)
     apis[wire.INTERNAL] = InternalApi(service, authenticator, region)
+    apis[wire.SNS] = SnsApi(service, authenticator, region)
     return apis
-
-
-def create_workers(
-    service: QueueService, authenticator: Authenticator, region: str
-) -> list[Worker]:
-    """Create the background workers."""
-    workers: list[Worker] = []
-    return workers
 
 
 async def follow_membership(peers: Peers, trust: Trust) -> None:
@@ -89,7 +84,7 @@ async def serve(data: Path) -> None:
     objects, masters = StoreObjects(store, wire.ACCOUNT), FileMasterKeys(installation.object_keys)
     service = QueueService(env, objects, masters, config.queue, peers.owner_of)
     authenticator = RpcAuthenticator(identity)
-    service.workers += create_workers(service, authenticator, config.region)
+    service.workers.append(DeliveryWorker(service, authenticator))
     server = QueueServer(service, create_apis(service, authenticator, config.region), peers)
     await asyncio.gather(
         cluster.wait_up(DEPENDENCY_TIMEOUT_S), identity.wait_synced(DEPENDENCY_TIMEOUT_S)

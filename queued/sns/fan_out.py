@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from core.errors import OverQuota, Refused
-from queued.aws.accounts import Arn, parse_arn
+from queued.aws.accounts import parse_arn
 from queued.engine import identifiers, messages, subscriptions
 from queued.engine.messages import Outgoing
 from queued.engine.payload import EncodedPayload
@@ -63,10 +63,10 @@ class FanOut:
     """
 
     def __init__(
-        self, project_id: str, messages: Sequence[Draft], templates: Sequence[Notification]
+        self, project_id: str, batch: Sequence[Draft], templates: Sequence[Notification]
     ) -> None:
         self._project_id = project_id
-        self._drafts = messages
+        self._drafts = batch
         self._templates = templates
         self._budget = filter_policy.Budget()
         # For each draft, the notification, or None if the audience's filter rejects it.
@@ -148,7 +148,7 @@ class FanOut:
         subscription: Subscription,
         copies: int,
     ) -> bool:
-        arn: Arn | None = parse_arn(subscription.endpoint)
+        arn = parse_arn(subscription.endpoint)
         if arn is None or arn.account != notification.topic_arn.split(":")[4]:
             return False
         outbox = subscriptions.outbox_of(transaction, subscription)

@@ -63,7 +63,8 @@ def sign(key: SigningKey, notification: Notification) -> Notification:
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
 
-    digest = hashes.SHA256() if notification.signature_version == "2" else hashes.SHA1()
+    is_legacy = notification.signature_version == "1"
+    digest = hashes.SHA1() if is_legacy else hashes.SHA256()  # noqa: S303 - SNS defines version 1.
     signature = _load(key.private_key).sign(text_to_sign(notification), PKCS1v15(), digest)
     return replace(notification, signature=base64.b64encode(signature).decode())
 

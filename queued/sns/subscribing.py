@@ -375,10 +375,7 @@ def _request_confirmation(
     """Store an unconfirmed subscription, and send its token unless one is still undelivered."""
     subscription = replace(subscription, expires_ms=transaction.now_ms + CONFIRM_WITHIN_MS)
     subscriptions.update(transaction, subscription)
-    outbox, token = (
-        subscriptions.outbox_of(transaction, subscription),
-        _token(transaction, subscription),
-    )
+    outbox = subscriptions.outbox_of(transaction, subscription)
     if transaction.index(outbox.name):
         return subscription
     kind = "SubscriptionConfirmation"
@@ -389,6 +386,7 @@ def _request_confirmation(
             f"You have chosen to deactivate subscription {_arn(call, subscription)}.\n"
             "To cancel this operation and restore the subscription"
         )
+    token = _token(transaction, subscription)
     query = f"Action=ConfirmSubscription&TopicArn={call.arn}&Token={token}"
     notification = Notification(
         kind,
