@@ -31,8 +31,10 @@ from queued.delivery.worker import DeliveryWorker
 from queued.internal import InternalApi
 from queued.peers import CONNECT_TIMEOUT_S, Peers
 from queued.server import Api, QueueServer
-from queued.service import QueueService
+from queued.service import QueueService, Worker
 from queued.sns.api import SnsApi
+from queued.sqs.api import SqsApi
+from queued.sqs.move_tasks import MoveWorker
 from queued.zaqar.api import ZaqarApi
 from store.cluster_store import ClusterStore
 from store.connect import connect
@@ -48,10 +50,20 @@ FLUSH_TIMEOUT_S = 2.0  # Wait at shutdown for replaced blobs to be recorded.
 def create_apis(service: QueueService, authenticator: Authenticator, region: str) -> dict[str, Api]:
     """Create the APIs, by their names in `queue_wire`."""
     apis: dict[str, Api] = {}
+    apis[wire.SQS] = SqsApi(service, authenticator, region)
     apis[wire.ZAQAR] = ZaqarApi(service, authenticator, region)
     apis[wire.INTERNAL] = InternalApi(service, authenticator, region)
     apis[wire.SNS] = SnsApi(service, authenticator, region)
     return apis
+
+
+def create_workers(
+    service: QueueService, authenticator: Authenticator, region: str
+) -> list[Worker]:
+    """Create the background workers."""
+    workers: list[Worker] = []
+    workers.append(MoveWorker())
+    return workers
 
 
 async def follow_membership(peers: Peers, trust: Trust) -> None:

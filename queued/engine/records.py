@@ -142,7 +142,12 @@ class SigningKey(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MoveTask(msgspec.Struct, frozen=True, omit_defaults=True):
-    """An SQS message move task. Without a `destination`, messages return to their source queue."""
+    """An SQS message move task. Without a `destination`, messages return to their source queue.
+
+    Attributes:
+        targets: The queues to which the task's creator was authorized to send.
+        due_ms: The earliest time of the next move.
+    """
 
     queue: str
     number: int
@@ -153,6 +158,8 @@ class MoveTask(msgspec.Struct, frozen=True, omit_defaults=True):
     messages_per_s: int = 0
     moved: int = 0
     failure_reason: str = ""
+    targets: tuple[str, ...] = ()
+    due_ms: int = 0
 
 
 class Entry(msgspec.Struct, omit_defaults=True):
