@@ -124,15 +124,31 @@ class Project:
     async def payloads(self, messages: Sequence[Message]) -> list[Payload | None]:
         """Return the payloads of messages that an operation has just returned.
 
-        A payload is None if its message has been deleted meanwhile, or if it is lost.
+        A payload is None if its message has been deleted meanwhile, or if it is lost or damaged.
+        Damage may be temporary, so the later messages of the same FIFO group are withheld too.
 
         Raises:
             Unavailable: The log cannot be read.
         """
         cache = self.log.backend.cache
+        damaged: list[Message] = []
+
+        async def read(message: Message) -> Payload | None:
+            try:
+                return await self._payload(message)
+            except Corrupt as error:  # The other messages of a receive can still be delivered.
+                log.error("entry %d of project %s is damaged: %s", message.entry, self.id, error)
+                damaged.append(message)
+                return None
+
         if all(cache.get(self.id, message.entry) for message in messages):
-            return [await self._payload(message) for message in messages]
-        return await map_concurrently(messages, self._payload, concurrency=CONCURRENT_READS)
+            payloads = [await read(message) for message in messages]
+        else:
+            payloads = await map_concurrently(messages, read, concurrency=CONCURRENT_READS)
+        return [
+            None if any(self._must_follow(message, other) for other in damaged) else payload
+            for message, payload in zip(messages, payloads, strict=True)
+        ]
 
     def finish_polls(self) -> None:
         """End the waiting long polls with their empty results, as before a shutdown."""
@@ -146,16 +162,17 @@ class Project:
         if self._task is not None:
             self._task.cancel()
 
+    def _must_follow(self, message: Message, other: Message) -> bool:
+        index = self.log.state.indexes.get(message.queue)
+        same_group = (message.queue, message.group) == (other.queue, other.group)
+        return index is not None and index.fifo and same_group and message.sequence > other.sequence
+
     async def _payload(self, message: Message) -> Payload | None:
         def current_version(transaction: Transaction) -> Message | None:
             index = transaction.state.indexes.get(message.queue)
             return None if index is None else index.by_sequence.get(message.sequence)
 
-        try:
-            data = (await self.log.payloads(message.entry)).get(message.digest)
-        except Corrupt as error:  # The other messages of a receive can still be delivered.
-            log.error("entry %d of project %s is damaged: %s", message.entry, self.id, error)
-            return None
+        data = (await self.log.payloads(message.entry)).get(message.digest)
         if data is not None:
             return decode_payload(data)
         current = await self.run(current_version)

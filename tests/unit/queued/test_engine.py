@@ -177,6 +177,18 @@ async def test_a_damaged_entry_is_reported_and_not_skipped(ring, project):
 
 
 @simulated
+async def test_a_damaged_payload_withholds_the_rest_of_its_fifo_group(ring, project):
+    await create_queue(project, "q", fifo=True)
+    for body, group in (("a1", "a"), ("a2", "a"), ("a3", "a"), ("b1", "b")):
+        await send(project, "q", body, group=group)
+    piece = await ring.objects.find("p", entry_name(3))
+    await ring.objects.swap("p", entry_name(3), piece.inline[:-1] + b"?!", piece.tag)
+    project.log.backend.cache.discard("p", 3)
+    payloads = await project.payloads([item.message for item in await receive(project, "q")])
+    assert [payload and payload.body for payload in payloads] == ["a1", None, None, "b1"]
+
+
+@simulated
 async def test_a_flooding_project_is_throttled_alone(ring, project):
     throttle = ring.daemon(requests_per_s=2).throttle
     with throttle.admit("p"), throttle.admit("p"), throttle.admit("other"):
