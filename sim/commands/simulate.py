@@ -17,6 +17,8 @@ import click
 
 from sim.mutants import MUTANTS
 from sim.plane.mutants import MUTANTS as PLANE_MUTANTS
+from sim.queue import run as queue_run
+from sim.queue.mutants import MUTANTS as QUEUE_MUTANTS
 from sim.run import Outcome, run_seed
 
 
@@ -26,7 +28,7 @@ from sim.run import Outcome, run_seed
 @click.option("--first", type=int, default=0, show_default=True)
 @click.option(
     "--mutant",
-    type=click.Choice(sorted(MUTANTS | PLANE_MUTANTS)),
+    type=click.Choice(sorted({*MUTANTS, *PLANE_MUTANTS, *QUEUE_MUTANTS})),
     help="Disable one safety rule (mutation testing).",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -37,6 +39,7 @@ from sim.run import Outcome, run_seed
     is_flag=True,
     help="Simulate the control plane instead of the storage cluster.",
 )
+@click.option("--queues", is_flag=True, help="Simulate the queue service on the storage cluster.")
 @click.option(
     "--scenario", "--story", "story", help="With --control-plane: run a named scenario, or `all`."
 )
@@ -62,15 +65,20 @@ def sim(
     mutant: str | None,
     as_json: bool,
     plane: bool,
+    queues: bool,
     story: str | None,
     calm: bool,
     nodes: int,
     log: bool,
 ) -> None:
-    """Run a deterministic simulation of the storage cluster or the control plane."""
+    """Run a deterministic simulation of the storage cluster, the control plane or queues."""
+    if plane and queues:
+        raise click.UsageError("--control-plane and --queues cannot be combined")
     broken = frozenset({mutant} if mutant else ())
-    if broken - (PLANE_MUTANTS if plane else MUTANTS).keys():
-        raise click.UsageError(f"{mutant} is not a mutant of this simulation: see --control-plane")
+    if broken - (PLANE_MUTANTS if plane else QUEUE_MUTANTS if queues else MUTANTS).keys():
+        raise click.UsageError(
+            f"{mutant} is not a mutant of this simulation: see --control-plane and --queues"
+        )
     if plane:
         from sim.commands.simulate_plane import run
 
@@ -78,13 +86,13 @@ def sim(
         status = run(numbers, story, broken, calm=calm, nodes=nodes, log=log, as_json=as_json)
         sys.exit(status)
     if seed is not None:
-        sys.exit(run_single_seed(seed, broken, as_json=as_json))
-    sys.exit(run_seeds(first, seeds or 100, broken, as_json=as_json))
+        sys.exit(run_single_seed(seed, broken, queues=queues, as_json=as_json))
+    sys.exit(run_seeds(first, seeds or 100, broken, queues=queues, as_json=as_json))
 
 
-def run_single_seed(seed: int, broken: frozenset[str], *, as_json: bool) -> int:
+def run_single_seed(seed: int, broken: frozenset[str], *, queues: bool, as_json: bool) -> int:
     """Run one seed, print its log and return the exit status."""
-    outcome = run_quietly(seed, broken)
+    outcome = run_quietly(seed, broken, queues=queues)
     if as_json:
         click.echo(json.dumps(outcome._asdict(), indent=2))
         return bool(outcome.problem)
@@ -99,12 +107,14 @@ def run_single_seed(seed: int, broken: frozenset[str], *, as_json: bool) -> int:
     return bool(outcome.problem)
 
 
-def run_seeds(first: int, count: int, broken: frozenset[str], *, as_json: bool) -> int:
+def run_seeds(
+    first: int, count: int, broken: frozenset[str], *, queues: bool, as_json: bool
+) -> int:
     """Run seeds on all cores and report those that violate an invariant."""
     began = time.monotonic()
     failed: list[Outcome] = []
     done = operations = 0
-    for outcome in run_in_pool(first, count, broken):
+    for outcome in run_in_pool(first, count, broken, queues=queues):
         done += 1
         operations += outcome.operations
         if outcome.problem:
@@ -122,7 +132,8 @@ def run_seeds(first: int, count: int, broken: frozenset[str], *, as_json: bool) 
         failed_count = "1 seed" if len(failed) == 1 else f"{len(failed)} seeds"
         click.echo(f"{failed_count} violated an invariant" if failed else "all invariants held")
         if failed:
-            click.echo(f"replay one with: {replay_command(failed[0].seed, broken)}")
+            command = replay_command(failed[0].seed, broken)
+            click.echo(f"replay one with: {command}{' --queues' if queues else ''}")
     return bool(failed)
 
 
@@ -131,13 +142,15 @@ def replay_command(seed: int, broken: frozenset[str]) -> str:
     return " ".join([f"ringstack sim --seed {seed}", *(f"--mutant {name}" for name in broken)])
 
 
-def run_quietly(seed: int, broken: frozenset[str]) -> Outcome:
+def run_quietly(seed: int, broken: frozenset[str], *, queues: bool = False) -> Outcome:
     """Run a seed with the logging of the simulated processes suppressed."""
     logging.getLogger("ringstack").setLevel(logging.CRITICAL + 1)
-    return run_seed(seed, broken=broken)
+    return queue_run.run_seed(seed, broken) if queues else run_seed(seed, broken=broken)
 
 
-def run_in_pool(first: int, count: int, broken: frozenset[str]) -> Generator[Outcome, None, None]:
+def run_in_pool(
+    first: int, count: int, broken: frozenset[str], *, queues: bool = False
+) -> Generator[Outcome, None, None]:
     """Run seeds in a process pool and yield their outcomes in seed order.
 
     The workers ignore Ctrl-C. This process handles it and kills them.
@@ -148,7 +161,8 @@ def run_in_pool(first: int, count: int, broken: frozenset[str]) -> Generator[Out
     ) as pool:
         try:
             futures = deque(
-                pool.submit(run_quietly, seed, broken) for seed in range(first, first + count)
+                pool.submit(run_quietly, seed, broken, queues=queues)
+                for seed in range(first, first + count)
             )
             while futures:
                 yield futures.popleft().result()

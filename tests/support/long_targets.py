@@ -62,6 +62,7 @@ TARGETS = {
         sim/test_seeds.py::test_mutant""",
         workers=2,
     ),
+    "sim-queues": Target("Queue simulation: faults and mutants", "sim/test_queues.py", workers=2),
     "sim-plane-one": Target(
         "Control plane simulation with one API process",
         """sim/test_plane.py::*-1] sim/test_plane.py::test_live_migration

@@ -1,0 +1,1 @@
+"""Simulation of two queue daemons on the simulated storage cluster."""
