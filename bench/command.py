@@ -34,6 +34,7 @@ CHOICES = {
     "sizes": ("4k", "64k", "1m"),
 }
 PEER_NAMES = ("minio", "garage", "seaweedfs")
+QUEUE_PEER_NAMES = ("elasticmq", "nats")
 # The defaults with --peer, which limit a run with all three peers to a few minutes.
 PEER_APIS, PEER_SIZES, PEER_SECONDS = ("s3",), ("4k", "1m"), 0.5
 PEER_REPORT = Path("bench-object.html")
@@ -539,6 +540,42 @@ def boot(*, data: Path, count: int, as_json: bool) -> None:
         click.echo(json.dumps([figure.to_json() for figure in figures], indent=2))
     else:
         load.show(figures)
+
+
+@bench.command("queue")
+@optional_data_option("Measure the running cloud in this directory.")
+@click.option("--seconds", type=click.FloatRange(0.05), default=2.0, show_default=True)
+@click.option("--rounds", type=click.IntRange(1), default=3, show_default=True)
+@click.option(
+    "--peer", type=click.Choice(QUEUE_PEER_NAMES), multiple=True, help="Also measure this server."
+)
+@click.option("--peer-install", is_flag=True, help="Download ElasticMQ with Maven first.")
+@click.option("--scratch", type=DIRECTORY, help="Data directory for temporary services.")
+@json_option
+def queue(
+    *,
+    data: Path | None,
+    seconds: float,
+    rounds: int,
+    peer: tuple[str, ...],
+    peer_install: bool,
+    scratch: Path | None,
+    as_json: bool,
+) -> None:
+    """Benchmark sending, receiving and deleting messages through SQS."""
+    from bench import queues
+
+    with ExitStack() as stack:
+        announce = stack.enter_context(progress(quiet=as_json))
+        root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=scratch, prefix="bench-")))
+        cloud, peers = open_cloud(data, root), {name: root / name for name in peer}
+        report = queues.run(
+            cloud, peers, announce, install=peer_install, seconds=seconds, rounds=rounds
+        )
+    if as_json:
+        click.echo(json.dumps(report.to_json(), indent=2))
+    else:
+        queues.show(report)
 
 
 @bench.command("ring", context_settings={"ignore_unknown_options": True, "help_option_names": []})

@@ -116,6 +116,7 @@ EXAMPLE_ARGUMENTS = {
     "bench identity": "--seconds 5",
     "bench mixed": "--seconds 60 --clients 16",
     "bench object": "--api s3 --rounds 3",
+    "bench queue": "--peer nats",
     "bench ring": "",
 }
 
