@@ -8,7 +8,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from core.http.ssrf import Network
+Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class QueueSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

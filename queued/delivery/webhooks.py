@@ -82,10 +82,10 @@ def zaqar_webhook(
 
 def zaqar_delays_s(queue: Queue, subscription: Subscription) -> list[float]:
     """Return the delay before each retry of a delivery to a Zaqar subscriber."""
-    own = zaqar_options(subscription).get("_retry_policy") or {}
+    override = zaqar_options(subscription).get("_retry_policy") or {}
     inherited = msgspec.json.decode(queue.metadata).get("_retry_policy") or {}
-    is_forced = any(policy.get("ignore_subscription_override") for policy in (own, inherited))
-    policy = inherited if is_forced else own or inherited
+    is_forced = any(policy.get("ignore_subscription_override") for policy in (override, inherited))
+    policy = inherited if is_forced else override or inherited
     low, high = policy.get("minimum_delay", 5), policy.get("maximum_delay", 30)
     count, function = (high - low) // ZAQAR_STEP_S, policy.get("retry_backoff_function", "linear")
     steps, last = range(count), max(count - 1, 1)

@@ -103,8 +103,8 @@ class DeliveryWorker:
         is_http = backlog.subscription.protocol.startswith("http")
         slots = self._http_slots if is_http else self._queue_slots
         rate = _rate_limit(backlog)
-        wanted = min(backlog.visible, CONCURRENT_PER_SUBSCRIPTION, rate or backlog.visible)
-        count = await slots.acquire(project.id, wanted, is_healthy=is_healthy)
+        count_max = min(backlog.visible, CONCURRENT_PER_SUBSCRIPTION, rate or backlog.visible)
+        count = await slots.acquire(project.id, count_max, is_healthy=is_healthy)
         started_s = asyncio.get_running_loop().time()
         try:
             leased = await project.run(lambda t: outbox.lease(t, name, count))

@@ -106,8 +106,8 @@ class SnsApi:
             raise invalid("The Host header is too long")
         if caller is not None and action in {"CreateTopic", "ListTopics", "ListSubscriptions"}:
             name = required(form, "Name") if action == "CreateTopic" else ""
-            own = Arn("sns", self._region, caller.account, name)
-            return Call(action, form, caller, caller.project_id, own, "", site)
+            arn = Arn("sns", self._region, caller.account, name)
+            return Call(action, form, caller, caller.project_id, arn, "", site)
         arn, subscription_id = self._addressed_arn(action, form)
         if caller is not None and caller.account == arn.account:
             project_id = caller.project_id
@@ -126,10 +126,10 @@ class SnsApi:
             if "TargetArn" not in form:
                 raise invalid("TopicArn or TargetArn Reason: no value for required parameter")
             parameter = "TargetArn"
-        given = required(form, parameter)
-        if (count := given.count(":") + 1) < 6:
+        arn_text = required(form, parameter)
+        if (count := arn_text.count(":") + 1) < 6:
             raise invalid(f"{parameter} Reason: An ARN must have at least 6 elements, not {count}")
-        arn = parse_arn(given)
+        arn = parse_arn(arn_text)
         if arn is None or (arn.service, arn.region) != ("sns", self._region):
             raise invalid(parameter)
         name, _, subscription_id = arn.name.partition(":")

@@ -77,8 +77,8 @@ class Call(NamedTuple):
         """Return the map `Attributes`, or the pair of `AttributeName` and `AttributeValue`."""
         if self.action.startswith("Set"):
             return {required(self.form, "AttributeName"): text(self.form, "AttributeValue")}
-        given = pairs(self.form.get("Attributes"))
-        return {name: text(given, name) for name in given}
+        entries_by_name = pairs(self.form.get("Attributes"))
+        return {name: text(entries_by_name, name) for name in entries_by_name}
 
     def after(self) -> str:
         """Return the key after which the requested page starts."""

@@ -97,16 +97,16 @@ def effective_for_topic(text: str) -> str:
 
 def effective(topic_text: str, subscription_text: str) -> SubscriptionPolicy:
     """Return the policy that applies to a subscription, or raise QueryFault if one is invalid."""
-    defaults, own = _defaults(topic_text), _decode(subscription_text, SubscriptionPolicy)
-    _check(own.healthy_retry_policy)
-    if own.guaranteed:
+    defaults, override = _defaults(topic_text), _decode(subscription_text, SubscriptionPolicy)
+    _check(override.healthy_retry_policy)
+    if override.guaranteed:
         raise invalid("DeliveryPolicy: guaranteed is not supported")
     if defaults.disable_subscription_overrides:
-        own = SubscriptionPolicy()
+        override = SubscriptionPolicy()
     return SubscriptionPolicy(
-        healthy_retry_policy=own.healthy_retry_policy or defaults.default_healthy_retry_policy,
-        throttle_policy=own.throttle_policy or defaults.default_throttle_policy,
-        request_policy=own.request_policy or defaults.default_request_policy,
+        healthy_retry_policy=override.healthy_retry_policy or defaults.default_healthy_retry_policy,
+        throttle_policy=override.throttle_policy or defaults.default_throttle_policy,
+        request_policy=override.request_policy or defaults.default_request_policy,
     )
 
 

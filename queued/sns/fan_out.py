@@ -7,7 +7,7 @@ subscription's outbox, as does a copy that the queue rejects.
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -17,12 +17,13 @@ from queued.aws.accounts import parse_arn
 from queued.engine import identifiers, messages, subscriptions
 from queued.engine.messages import Outgoing
 from queued.engine.payload import EncodedPayload
-from queued.engine.records import Subscription, Topic
+from queued.engine.records import SigningKey, Subscription, Topic
 from queued.engine.transaction import Transaction
 from queued.sns import drafts, filter_policy, queue_delivery, topics
 from queued.sns.drafts import Draft
 from queued.sns.errors import parse_json
 from queued.sns.notification import NOTIFICATION, Notification, to_payload
+from queued.sns.signing import sign, stored_key
 
 # Each queue gets its own envelope, whereas outboxes share a payload. Beyond this size, copies go
 # through the outboxes, so that a large fan-out does not produce a huge log entry.
@@ -42,11 +43,15 @@ class Audience(NamedTuple):
 
 
 class Unprepared(Exception):
-    """The fan-out needs signatures or filter results, which are too slow for a transaction."""
+    """The fan-out needs signatures or filter results, which are too slow for a transaction.
 
-    def __init__(self, audiences: set[Audience]) -> None:
+    `key` is the project's signing key, if it has one yet.
+    """
+
+    def __init__(self, audiences: set[Audience], key: SigningKey | None) -> None:
         super().__init__()
         self.audiences = audiences
+        self.key = key
 
 
 class Published(NamedTuple):
@@ -75,13 +80,11 @@ class FanOut:
         self._documents: dict[tuple[int, str], Any] = {}
         self._direct_chars = 0
 
-    def prepare(
-        self, audiences: set[Audience], sign: Callable[[Notification], Notification]
-    ) -> None:
+    def prepare(self, audiences: set[Audience], signing_key: SigningKey | None) -> None:
         """Filter and sign the messages. Raise QueryFault if the filtering is too expensive."""
         for audience in sorted(audiences):
             self._prepared[audience] = [
-                self._variant(position, audience, sign) if is_wanted else None
+                self._variant(position, audience, signing_key) if is_wanted else None
                 for position, is_wanted in enumerate(self._filter(audience))
             ]
 
@@ -101,8 +104,8 @@ class FanOut:
         ]
         missing = {audience for _, audience in subscribers} - self._prepared.keys()
         if any(audience.filter_policy or audience.signature_version for audience in missing):
-            raise Unprepared(missing)
-        self.prepare(missing, lambda unsigned: unsigned)
+            raise Unprepared(missing, stored_key(transaction))
+        self.prepare(missing, None)
         self._direct_chars = 0
         return [
             self._publish(transaction, topic, position, subscribers)
@@ -190,7 +193,7 @@ class FanOut:
         return self._documents[key]
 
     def _variant(
-        self, position: int, audience: Audience, sign: Callable[[Notification], Notification]
+        self, position: int, audience: Audience, signing_key: SigningKey | None
     ) -> Notification:
         draft, version = self._drafts[position], audience.signature_version
         key = position, draft.text_for(audience.protocol), version
@@ -204,7 +207,10 @@ class FanOut:
                 group=draft.group,
                 signature_version=version or "1",
             )
-            self._variants[key] = sign(notification) if version else notification
+            if version:
+                assert signing_key is not None
+                notification = sign(signing_key, notification)
+            self._variants[key] = notification
         return self._variants[key]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import functools
 from collections.abc import Callable, Sequence
 from weakref import WeakValueDictionary
 
@@ -15,9 +14,9 @@ from queued.engine.records import Topic
 from queued.engine.transaction import Transaction
 from queued.service import QueueService
 from queued.sns.drafts import Draft
-from queued.sns.fan_out import Audience, FanOut, Published, Unprepared
+from queued.sns.fan_out import FanOut, Published, Unprepared
 from queued.sns.notification import NOTIFICATION, Notification
-from queued.sns.signing import Signer, sign
+from queued.sns.signing import Signer
 from queued.storage.project import Project
 
 ATTEMPTS_MAX = 8  # While new kinds of subscribers keep appearing.
@@ -91,13 +90,12 @@ class Publisher:
             try:
                 return await project.run(lambda t: fan_out.apply(t, get_topic(t)))
             except Unprepared as unprepared:
-                audiences = unprepared.audiences
-            await self._prepare(project, fan_out, audiences)
+                await self._prepare(project, fan_out, unprepared)
         raise Unavailable("Contention", "The topic's subscriptions keep changing. Retry later.")
 
-    async def _prepare(self, project: Project, fan_out: FanOut, audiences: set[Audience]) -> None:
-        signer: Callable[[Notification], Notification] = lambda unsigned: unsigned  # noqa: E731
-        if any(audience.signature_version for audience in audiences):
-            signer = functools.partial(sign, await self._signer.key_of(project))
+    async def _prepare(self, project: Project, fan_out: FanOut, needs: Unprepared) -> None:
+        key = needs.key
+        if key is None and any(audience.signature_version for audience in needs.audiences):
+            key = await self._signer.key_of(project)
         async with self._preparing.setdefault(project.id, asyncio.Lock()):
-            await self._env.offload(lambda: fan_out.prepare(audiences, signer))
+            await self._env.offload(lambda: fan_out.prepare(needs.audiences, key))

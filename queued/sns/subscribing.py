@@ -157,8 +157,8 @@ def delivery_policy_of(
     topic: Topic, subscription: Subscription
 ) -> delivery_policy.SubscriptionPolicy:
     """Return the policy that governs the delivery to an HTTP subscriber."""
-    own = subscription.attributes.get("DeliveryPolicy", "")
-    return delivery_policy.effective(topics.setting(topic, "DeliveryPolicy"), own)
+    override = subscription.attributes.get("DeliveryPolicy", "")
+    return delivery_policy.effective(topics.setting(topic, "DeliveryPolicy"), override)
 
 
 def dead_letter_arn(redrive_policy: str) -> Arn | None:
@@ -303,8 +303,8 @@ def _with_attributes(
             _check_attribute(transaction, call, subscription, name, attributes[name])
     if policy := attributes.get("FilterPolicy"):
         filter_policy.parse(policy, on_body=attributes.get("FilterPolicyScope") == "MessageBody")
-    kept = {name: value for name, value in attributes.items() if value}
-    return replace(subscription, attributes=kept)
+    nonempty = {name: value for name, value in attributes.items() if value}
+    return replace(subscription, attributes=nonempty)
 
 
 def _check_attribute(

@@ -61,10 +61,10 @@ def setting(topic: Topic, name: str) -> str:
 
 def create(transaction: Transaction, call: Call, policy: Mapping[str, str]) -> Result:
     """Create a topic, unless an equal one exists. `policy` comes from `policy_attributes`."""
-    name, given = call.arn.name, call.attributes()
+    name, requested = call.arn.name, call.attributes()
     existing = transaction.state.topics.get(name)
     call.authorize(existing)
-    fifo = boolean("Attributes Reason: FifoTopic", given.pop("FifoTopic", "")) == "true"
+    fifo = boolean("Attributes Reason: FifoTopic", requested.pop("FifoTopic", "")) == "true"
     if fifo and not (_NAME.fullmatch(name) and name.endswith(".fifo")):
         raise invalid(
             "Fifo Topic names must end with .fifo and must be made up of only uppercase and "
@@ -75,13 +75,13 @@ def create(transaction: Transaction, call: Call, policy: Mapping[str, str]) -> R
         raise invalid("Topic Name")
     if text(call.form, "DataProtectionPolicy"):
         raise invalid("DataProtectionPolicy Reason: Data protection policies are not supported")
-    topic = _with_attributes(Topic(name, transaction.now_ms, fifo), given, policy)
+    topic = _with_attributes(Topic(name, transaction.now_ms, fifo), requested, policy)
     if tags := _merged_tags({}, call):
         call._replace(action="TagResource").authorize(existing)
     if existing is None:
         transaction.check_quota("topics", len(transaction.state.topics))
         _store(transaction, replace(topic, tags=tags))
-    elif any(setting(topic, key) != setting(existing, key) for key in given):
+    elif any(setting(topic, key) != setting(existing, key) for key in requested):
         raise invalid("Attributes Reason: Topic already exists with different attributes")
     elif tags and tags != existing.tags:
         raise invalid("Tags Reason: Topic already exists with different tags")
@@ -211,8 +211,10 @@ def _merged_tags(current: Mapping[str, str], call: Call) -> dict[str, str]:
     return merge_tags(current, added)
 
 
-def _with_attributes(topic: Topic, given: Mapping[str, str], policy: Mapping[str, str]) -> Topic:
-    checked = {name: _checked(topic, name, value) for name, value in given.items()}
+def _with_attributes(
+    topic: Topic, requested: Mapping[str, str], policy: Mapping[str, str]
+) -> Topic:
+    checked = {name: _checked(topic, name, value) for name, value in requested.items()}
     merged = {**topic.attributes, **checked, **policy}
     return replace(topic, attributes={name: value for name, value in merged.items() if value})
 
