@@ -15,6 +15,7 @@ from meterd.alarms import events
 from meterd.alarms.evaluator import Evaluator
 from meterd.collection.object_usage import get_account_usage, list_bucket_names
 from meterd.collection.pollsters import Pollsters
+from meterd.collection.queue_depths import read_queue_depths
 from meterd.collection.requests import RequestCounter
 from meterd.contract import Measures
 from meterd.daemon_measures import DaemonMeasures
@@ -37,7 +38,7 @@ def _open_measures(context: ServiceContext) -> Measures:
 
 async def open_service(context: ServiceContext) -> Service:
     """Create the telemetry service, and subscribe it to resource changes and API requests."""
-    store = context.find(Store)
+    store, queues = context.find(Store), context.find(QueueClient)
     service = context.create(
         Service,
         metrics.API.policy,
@@ -49,6 +50,9 @@ async def open_service(context: ServiceContext) -> Service:
         policy_dir=context.installation.policy,
         account_of=None if store is None else partial(get_account_usage, store),
         buckets_of=None if store is None else partial(list_bucket_names, store),
+        queue_depths_of=(
+            None if store is None or queues is None else partial(read_queue_depths, store, queues)
+        ),
         mailer=Mailer(context.config.smtp),
         console_url=f"{api_url(context.config)}/console",
         queues=context.find(QueueClient),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
@@ -33,6 +33,15 @@ class Account(NamedTuple):
     buckets: Mapping[str, tuple[int, int]]
 
 
+class QueueDepths(NamedTuple):
+    """The meter values by project ID and queue name, and the projects that could not be read."""
+
+    values: dict[tuple[str, str], Mapping[str, float]]
+    unreadable: set[str]
+
+
+# Returns the depths of the queues of some projects. Raises Unavailable.
+QueueDepthsOf = Callable[[Collection[str]], Awaitable[QueueDepths]]
 # Returns the usage of a project. Raises Unavailable.
 AccountOf = Callable[[str], Awaitable[Account]]
 # Returns the names of a project's first `BUCKETS_MAX` buckets. Raises Unavailable.
@@ -55,6 +64,7 @@ class Service(base.BaseService):
     policy_dir: Path | None = None  # Directory of `metering.yaml` and `prices.yaml`.
     account_of: AccountOf | None = None  # None if there is no object store.
     buckets_of: BucketsOf | None = None  # None if there is no object store.
+    queue_depths_of: QueueDepthsOf | None = None  # None if there is no queue service.
     searches: SearchLimiter = field(default_factory=SearchLimiter)
     mailer: Mailer = field(default_factory=Mailer)
     console_url: str = "/console"  # For the links in e-mail notifications.

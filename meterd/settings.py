@@ -50,7 +50,7 @@ DEFAULTS = """\
 servers:                # polled with one call per host for all of its guests
   interval: 1 minute
   meters: all           # or a list of names
-levels:                 # volumes, snapshots, backups, images, floating IPs, objects
+levels:                 # volumes, snapshots, backups, images, floating IPs, objects, queues
   interval: 5 minutes
   meters: all
 traffic:                # API requests, object requests and object bytes, counted per minute

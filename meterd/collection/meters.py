@@ -39,6 +39,10 @@ LEVELS: Mapping[str, Mapping[str, str]] = {
     "volume": dict.fromkeys(("volume.size", "volume.snapshot.size", "volume.backup.size"), GIB),
     "image": {"image.size": BYTES},
     "network": {"ip.floating": "ip"},
+    "queue": {
+        **{f"queue.messages.{state}": "message" for state in ("visible", "in_flight", "delayed")},
+        "queue.oldest_message.age": "s",
+    },
     "swift_account": {
         "storage.objects": "object",
         "storage.objects.size": BYTES,

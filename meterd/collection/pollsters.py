@@ -1,7 +1,7 @@
 """Polling of sizes and counts that need no host agent.
 
-It covers volumes, snapshots, backups, images, floating IPs and object storage. One process polls
-per interval. The same pass ends the metered resources of deleted items.
+It covers volumes, snapshots, backups, images, floating IPs, object storage and queues. One process
+polls per interval. The same pass ends the metered resources of deleted items.
 """
 
 from __future__ import annotations
@@ -53,6 +53,7 @@ BATCH_SIZE = 500
 CONCURRENT_ACCOUNTS = 4
 # Deleted buckets retained per project, because no quota limits creating and deleting them.
 DELETED_BUCKETS_MAX = 1000
+DELETED_QUEUES_MAX = 1000
 # Owner of server disks, whose size is reported through the flavor.
 SERVER_DISK_OWNER = SERVICE.project_id
 ACCOUNT = "swift_account"  # Also the resource type of buckets.
@@ -62,6 +63,7 @@ ACTIVE_RESOURCE = (CURRENT, CREATED_BY_SERVICE, RESOURCES.c.ended_us.is_(None))
 IS_BUCKET = (RESOURCES.c.type == ACCOUNT) & (
     RESOURCES.c.original_resource_id != RESOURCES.c.project_id
 )
+IS_QUEUE = RESOURCES.c.type == "queue"
 
 
 def _volume(row: VolumeRow, type_name: str | None, instance_id: str | None) -> Level:
@@ -179,7 +181,8 @@ async def deleted_resources(
     """
     instance_id = RESOURCES.c.attributes["instance_id"].as_string()
     columns = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.type, instance_id
-    active = await rows.fetch_tuples(db, sa.select(*columns).where(*ACTIVE_RESOURCE, ~IS_BUCKET))
+    query = sa.select(*columns).where(*ACTIVE_RESOURCE, ~IS_BUCKET, ~IS_QUEUE)
+    active = await rows.fetch_tuples(db, query)
     deleted = [
         (resource_id, kind, server_id)
         for resource_id, name, kind, server_id in active
@@ -202,13 +205,19 @@ async def deleted_resources(
     ]
 
 
-async def deleted_buckets(db: Connection, existing: set[str], unreadable: set[str]) -> list[str]:
-    """Return the resource IDs of deleted buckets, skipping projects in `unreadable`."""
+async def unmeasured_resources(
+    db: Connection, kind: sa.ColumnElement[bool], levels: Sequence[Level], unreadable: set[str]
+) -> list[str]:
+    """Return the IDs of active resources of a kind that are not in `levels`, and so are deleted.
+
+    The projects in `unreadable` are skipped.
+    """
+    existing = {resource.name for resource, _ in levels}
     columns = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.project_id
-    buckets = await rows.fetch_tuples(db, sa.select(*columns).where(*ACTIVE_RESOURCE, IS_BUCKET))
+    active = await rows.fetch_tuples(db, sa.select(*columns).where(*ACTIVE_RESOURCE, kind))
     return [
         resource_id
-        for resource_id, name, project_id in buckets
+        for resource_id, name, project_id in active
         if name not in existing and project_id not in unreadable
     ]
 
@@ -276,16 +285,18 @@ class Pollsters:
             existing |= {caller_resource(project_id, now_us).name for project_id in projects}
             deleted = await deleted_resources(db, existing | set(projects), images, now_us)
         await self._store_levels(levels, taken_us)
-        object_levels, unreadable = await self._poll_object_storage(projects)
-        await self._store_levels(object_levels, taken_us)
-        existing = {resource.name for resource, _ in object_levels}
-        async with service.database.read() as db:
-            deleted += [(name, now_us) for name in await deleted_buckets(db, existing, unreadable)]
+        for kind, measure in (IS_BUCKET, self._poll_object_storage), (IS_QUEUE, self._poll_queues):
+            levels, unreadable = await measure(projects)
+            await self._store_levels(levels, taken_us)
+            async with service.database.read() as db:
+                ended = await unmeasured_resources(db, kind, levels, unreadable)
+            deleted += [(resource_id, now_us) for resource_id in ended]
         await self._registry.end(deleted)
         while await self._registry.purge_expired():
             pass
-        while await self._registry.purge_excess(IS_BUCKET, DELETED_BUCKETS_MAX):
-            pass
+        for kind, count_max in (IS_BUCKET, DELETED_BUCKETS_MAX), (IS_QUEUE, DELETED_QUEUES_MAX):
+            while await self._registry.purge_excess(kind, count_max):
+                pass
         while await series.purge_expired(service):
             pass
 
@@ -299,7 +310,23 @@ class Pollsters:
             await self._registry.write(samples)
             await asyncio.sleep(0)
 
-    async def _poll_object_storage(self, projects: Iterable[str]) -> tuple[list[Level], set[str]]:
+    async def _poll_queues(self, projects: Sequence[str]) -> tuple[list[Level], set[str]]:
+        """Return the depths of all queues, and the IDs of projects that could not be read."""
+        read_depths, now_us = self._service.queue_depths_of, self._service.now_us()
+        meters = settings_of(self._service).levels.meters
+        if read_depths is None or not any(name.startswith("queue.") for name in meters):
+            return [], set()
+        try:
+            depths = await read_depths(projects)
+        except RingstackError as error:
+            log.warning("failed to list the projects that have queues: %s", error)
+            return [], set(projects)
+        return [
+            (MeteredResource("queue", f"{project_id}:{name}", project_id, None, now_us, {}), values)
+            for (project_id, name), values in depths.values.items()
+        ], depths.unreadable
+
+    async def _poll_object_storage(self, projects: Sequence[str]) -> tuple[list[Level], set[str]]:
         """Return object storage levels, and the IDs of projects that could not be read.
 
         Only projects that have containers or were measured before are included.

@@ -69,7 +69,7 @@ TYPES: dict[str, JsonObject] = {
         **_optional("uuid", "image_id", "instance_id"),
     },
     "swift_account": _optional_strings("storage_policy"),
-    **{name: {} for name in ("ceph_account", "network", "identity", "ipmi", "stack")},
+    **{name: {} for name in ("ceph_account", "network", "identity", "ipmi", "stack", "queue")},
     "host": _required_strings("host_name"),
     "host_network_interface": ON_HOST,
     "host_disk": ON_HOST,
