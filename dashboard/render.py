@@ -57,6 +57,11 @@ def moment(text: str) -> str:
     return f"{parsed.day} {parsed:%b %Y %H:%M} UTC"
 
 
+def iso_time(seconds: int) -> str:
+    """Format a Unix time as an ISO 8601 UTC time without a zone, like the OpenStack APIs."""
+    return f"{dt.datetime.fromtimestamp(seconds, dt.UTC):%Y-%m-%dT%H:%M:%S}"
+
+
 def shell(text: str) -> str:
     """Quote a string as one shell word.
 
@@ -121,6 +126,7 @@ TEMPLATES = jinja2.Environment(
 TEMPLATES.filters |= {
     "size": size,
     "moment": moment,
+    "iso_time": iso_time,
     "latency": format_latency,
     "shell": shell,
     "aws": aws,

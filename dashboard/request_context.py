@@ -153,10 +153,19 @@ class PageRequest:
 
         `body` is a JSON-serialisable value, or a stream that is forwarded as it arrives.
         """
+        if not isinstance(body, Body):
+            body = b"" if body is None else msgspec.json.encode(body)
+        reply = await self.send_to_api(
+            method, target, body, {"content-type": JSON, "accept": JSON, **(headers or {})}
+        )
+        return reply._replace(body=msgspec.json.decode(reply.body) if reply.body else None)
+
+    async def send_to_api(
+        self, method: str, target: str, body: bytes | Body, headers: Mapping[str, str]
+    ) -> Reply:
+        """Call an API like `call_api`, but with the bodies of request and response as bytes."""
         path, _, query = target.partition("?")
-        streamed = isinstance(body, Body)
-        data = b"" if body is None or streamed else msgspec.json.encode(body)
-        request_headers = {"content-type": JSON, "accept": JSON, **(headers or {})}
+        request_headers = dict(headers)
         if self._session is not None:
             request_headers.setdefault("x-auth-token", self._session.token)
         request = Request(
@@ -170,17 +179,17 @@ class PageRequest:
         # URLs in API responses must use the host that the browser used.
         if b"host" in self.request.headers:
             request.headers[b"host"] = self.request.headers[b"host"]
-        if streamed:
+        if isinstance(body, Body):
             request.body = body
         else:
-            request.body.length = len(data)
-            if data:
-                request.body.feed(data)
+            request.body.length = len(body)
+            if body:
+                request.body.feed(body)
             request.body.finish()
         response = await self.console.apis(request)
         text = await read_response_body(response)
         response_headers = {name.lower(): value for name, value in response.headers}
-        return Reply(response.status, response_headers, msgspec.json.decode(text) if text else None)
+        return Reply(response.status, response_headers, text)
 
     async def objects(
         self,

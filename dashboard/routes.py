@@ -34,6 +34,7 @@ from dashboard.pages.identity import (
     providers,
     users,
 )
+from dashboard.pages.messaging import messages, queues, topics
 from dashboard.pages.network import (
     floating_ips,
     networks,
@@ -187,6 +188,15 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("POST", "/stack/{stack}/update"): stack_update.update,
     ("POST", "/stack/{stack}/preview"): stack_update.preview,
     ("POST", "/stack/{stack}/cancel"): stack_update.cancel,
+    ("GET", "/queues"): queues.queues,
+    ("POST", "/queues"): queues.create_queue,
+    ("POST", "/queues/delete"): queues.delete,
+    ("GET", "/queue/{queue}"): messages.messages,
+    ("GET", "/queue/{queue}/measurements"): messages.depth_chart,
+    ("GET", "/queue/{queue}/settings"): queues.settings,
+    ("POST", "/queue/{queue}/settings"): queues.change_settings,
+    ("POST", "/queue/{queue}/{action}"): messages.act,
+    ("GET", "/topics"): topics.topics,
     ("GET", "/alarms"): alarms.alarms,
     ("POST", "/alarms"): alarm_editor.create_alarm,
     ("GET", "/alarms/new"): alarm_editor.new_alarm,

@@ -20,6 +20,7 @@ REQUIRED_SERVICES = {
         r"|servers/new|server/[^/]+/(security-groups|floating-ip)"
     ),
     "orchestration": re.compile(r"stacks?\b"),
+    "messaging": re.compile(r"(queues?|topics)\b"),
     "alarming": re.compile(r"alarms?\b"),
     "metric": re.compile(r"usage\b"),
     "metric-storage": re.compile(r"\w+/[^/]+/measurements|overview/metrics"),

@@ -42,6 +42,7 @@ def path_variables(resources: CloudResources) -> dict[str, str]:
     return {kind: resources.id_of(kind, name) for kind, name in names.items()} | {
         "router": resources.all("router")[-1]["id"],
         "bucket": "documents",
+        "queue": "thumbnails",
         "provider": "company",
         "mapping": mapping["id"],
     }
@@ -82,6 +83,8 @@ def list_pages(resources: CloudResources) -> tuple[dict[str, str], list[str]]:
         "volume-history": f"/volume/{resources.id_of('volume', 'wiki-data')}",
         "user-iam": f"/user/{iam_user}",
         "stack-tools": f"/stack/{resources.id_of('stack', 'build-tools')}",
+        "queue-dead-letters": "/queue/thumbnails-dead-letters",
+        "queue-fifo": "/queue/payments.fifo",
         "stacks-example": "/stacks/new?example=web-server",
         "confirmation": "/volumes",
         "error": "/bucket/absent",

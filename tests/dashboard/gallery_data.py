@@ -35,6 +35,35 @@ def create_documents(resources: CloudResources) -> None:
     s3.put_bucket_cors(Bucket="documents", CORSConfiguration={"CORSRules": [rule]})
 
 
+def create_queues(resources: CloudResources) -> None:
+    """Create queues with messages in every state, a finished redrive, and topics."""
+    sqs, sns, post = resources.aws_client("sqs"), resources.aws_client("sns"), resources.post
+    post("/console/queues", name="thumbnails", dead_letter_queue="/new", max_receives="1")
+    post("/console/queues", name="payments", type="fifo")
+    post("/console/queue/payments.fifo/send", body="charge 49.90 EUR", group="customer-1042")
+    url = sqs.get_queue_url(QueueName="thumbnails")["QueueUrl"]
+
+    def send(first: int, count: int, delay_s: int = 0) -> None:
+        for number in range(first, first + count):
+            body = json.dumps({"bucket": "photos", "key": f"2026/IMG_{number}.jpeg", "width": 320})
+            sqs.send_message(QueueUrl=url, MessageBody=body, DelaySeconds=delay_s)
+
+    for is_redriven in (True, False):
+        send(4100 + is_redriven, 1)
+        for _ in range(2):  # The second receive moves the messages to the dead-letter queue.
+            sqs.receive_message(QueueUrl=url, MaxNumberOfMessages=10, VisibilityTimeout=0)
+        if is_redriven:
+            post("/console/queue/thumbnails-dead-letters/redrive")
+    send(4200, 3)
+    send(4300, 1, delay_s=900)
+    sqs.receive_message(QueueUrl=url, VisibilityTimeout=3600)
+    sns.create_topic(Name="deployments")
+    topic = sns.create_topic(Name="uploads")["TopicArn"]
+    arn = topic.replace(":sns:", ":sqs:").replace("uploads", "thumbnails")
+    sns.subscribe(TopicArn=topic, Protocol="sqs", Endpoint=arn)
+    sns.subscribe(TopicArn=topic, Protocol="https", Endpoint="https://hooks.example.org/uploads")
+
+
 def create_infrastructure(resources: CloudResources) -> None:
     """Create a snapshot, a backup, a security group, stacks and alarms."""
     make, post = resources.make, resources.post
@@ -92,6 +121,7 @@ def create_resources(cloud: RunningCloud) -> None:
     """Create the gallery's resources. The server `web` of `pictures` must exist."""
     resources = CloudResources(cloud)
     create_documents(resources)
+    create_queues(resources)
     create_infrastructure(resources)
     create_identities(resources)
     cloud.command("backup", "create")

@@ -27,7 +27,7 @@ PAGE_PATHS = (
     *("alarms", "alarms/new", "alarms/new?kind=volume", "alarms/new?kind=bucket"),
     *("images", "images/new", "backups", "networks/map", "addresses", "security-groups"),
     *("overview", "overview/metrics", "ring", "ring/change", "nodes", "why"),
-    *("usage", "usage/projects", "activity", "cloud-backups"),
+    *("usage", "usage/projects", "activity", "cloud-backups", "queues", "topics"),
     *("people", "users", "projects", "providers", "limits", "account"),
 )
 BUCKET_TABS = ("folder", "versions", "access", "lifecycle", "protection", "website")

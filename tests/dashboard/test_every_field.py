@@ -30,7 +30,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 SKIPPED_LINKS = re.compile(
     r"/(download|screen|serial|docs|assets|metrics|measurements)\b|(month|span|example)=|request\?"
 )
-READ_ONLY_CALL = re.compile(r"GET |HEAD |POST \S+/(validate|search/\S+)\?")
+READ_ONLY_CALL = re.compile(
+    r"GET |HEAD |POST \S+/(validate|search/\S+)\?|POST /sqs/.*'AmazonSQS\.(Get|List)"
+)
 STEPS_MAX = 4
 # The harness has no traces or replicas to find, so the effect of these forms is their API query.
 LOOKUP_ROUTES = {"GET /request", "GET /why"}

@@ -29,6 +29,7 @@ FIELDS = (
     *("name", "kind", "size", "second", "begin", "port", "url", "format", "life", "project"),
     *("grant", "from", "after", "part", "in", "server", "network", "range", "snapshot", "member"),
     *("user", "group", "image", "volume", "role", "password", "Servers.cores", "credential"),
+    *("queue", "dead_letter_queue", "max_receives"),
 )
 
 

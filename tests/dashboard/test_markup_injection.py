@@ -169,6 +169,15 @@ def create_infrastructure(resources: CloudResources) -> str:
     return server
 
 
+def create_queues(resources: CloudResources) -> None:
+    resources.post("/console/queues", name="hostile", dead_letter_queue="/new")
+    resources.post("/console/queue/hostile/send", body=LONG_PAYLOAD)
+    sns = resources.aws_client("sns")
+    topic = sns.create_topic(Name="hostile")["TopicArn"]
+    endpoint = f"https://evil.test/{SHORT_PAYLOAD}".replace(" ", "")
+    sns.subscribe(TopicArn=topic, Protocol="https", Endpoint=endpoint)
+
+
 def create_identities(resources: CloudResources) -> None:
     text_fields, post = {"name": SHORT_PAYLOAD, "description": LONG_PAYLOAD}, resources.post
     project = resources.make("project", "project", **text_fields)
@@ -221,6 +230,7 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
     resources, console_url = CloudResources(cloud), f"{origin_of(cloud)}/console"
     create_objects(resources)
     create_identities(resources)
+    create_queues(resources)
     server = create_infrastructure(resources)
     wait_until(
         lambda: (
@@ -279,6 +289,8 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
         "usage",
         "alarm",
         "backups",
+        "queue",
+        "topics",
         "flavors",
         "user",
         "group",

@@ -33,6 +33,7 @@ from computed.service import Service as ComputeService
 from core.http.server import Request, Response
 from core.installation import Config, Installation, Secrets
 from core.observability.metrics import Metrics
+from core.rpc.queue_client import QueueClient
 from core.service.context import CatalogEntry, ServiceContext
 from core.settings.identity import IdentitySettings
 from core.settings.image import ImageSettings
@@ -50,6 +51,7 @@ from sim.plane.sim_cloud import SilentLog
 from store.contract import Store
 from tests.dashboard.console_client import LoadedPage
 from tests.support.console_objects import ConsoleObjectStore
+from tests.support.console_queues import ConsoleQueues
 from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv
 from tests.support.operate_harness import OperateHarness
@@ -139,6 +141,8 @@ class ConsoleHarness:
         async def open_identity(_: ServiceContext) -> IdentityService:
             self.authority = await identity.open(context)
             self.store = ConsoleObjectStore(self.env, self.authority, "region")
+            self.queues = ConsoleQueues(self.env, self.store, "region")
+            context.provide(QueueClient, self.queues)
             if objects:
                 self.objects = self.store
                 context.provide(Store, self.store.model)
@@ -207,6 +211,7 @@ class ConsoleHarness:
 
     async def _end(self) -> None:
         await self.stop_workers()
+        self.queues.close()
         if self.ring is not None:
             await self.ring.__aexit__()
         # Wait for connections that are closing.

@@ -84,6 +84,7 @@ class ConsoleObjectStore:
         authenticator = RpcAuthenticator(cast("IdentityLink", DirectLink(identity_service)))
         apis = S3Api(store, env, authenticator, region=region), SwiftApi(store, env, authenticator)
         self._front = Router(env, *apis, metrics=Metrics(), access=SilentLog())
+        self.authenticator = authenticator
         self.model, self.traffic = model, self._front.traffic
         self.calls: list[str] = []
         self.cut_off = ""  # Requests with this header raise Unavailable.

@@ -106,7 +106,7 @@ def volume_expression(volume_info: Mapping[str, Any], step_s: int) -> str:
                 f" and on () vector(time()) >= {since.timestamp():.0f})"
                 for direction in ("read", "write")
             ]
-    gauge = _gauge_expression("ceilometer_volume_size", _selector(volume_info["id"]), step_s)
+    gauge = gauge_expression("ceilometer_volume_size", _selector(volume_info["id"]), step_s)
     return f"{gauge} or sum by (counter) ({' or '.join(rates)})" if rates else gauge
 
 
@@ -119,7 +119,7 @@ def bucket_expression(selector: str, step_s: int) -> str:
     counters = f'{{__name__=~"ceilometer_storage_containers_(.*_bytes|api_request)",{selector}}}'
     span_s = max(step_s, RATE_WINDOW_S)
     return (
-        f"{_gauge_expression('ceilometer_storage_containers_objects(_size)?', selector, step_s)}"
+        f"{gauge_expression('ceilometer_storage_containers_objects(_size)?', selector, step_s)}"
         f" or sum by (counter) (sum_over_time({counters}[{1000 * span_s - 1}ms])) / {span_s}"
     )
 
@@ -128,7 +128,8 @@ def _selector(resource: str) -> str:
     return f"resource={json.dumps(resource, ensure_ascii=False)}"
 
 
-def _gauge_expression(names: str, selector: str, step_s: int) -> str:
+def gauge_expression(names: str, selector: str, step_s: int) -> str:
+    """Return a PromQL query for the latest value of each meter whose name matches `names`."""
     range_selector = f'{{__name__=~"{names}",{selector}}}[{max(step_s, GAUGE_WINDOW_S)}s]'
     return f"max by (counter) (last_over_time({range_selector}))"
 

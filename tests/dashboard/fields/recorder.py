@@ -59,7 +59,8 @@ class Recorder:
         ]
 
     def restore(self) -> None:
-        """Restore the database, the ring, the objects, the volumes and the revoked tokens."""
+        """Restore the database, the ring, objects, queues, volumes and the revoked tokens."""
+        self._site.queues.close()
         self._saved_database.backup(self._database)
         shutil.copytree(self._saved_ring, self._ring, dirs_exist_ok=True)
         for table, saved in self._saved_tables:

@@ -34,6 +34,7 @@ class Resources:
         for disk in ("disk1", "disk2"):
             (directory / disk).mkdir()
         self._create_buckets()
+        self._create_queues()
         self._create_volumes()  # Advances the clock, which would expire the host's heartbeat.
         hypervisor = FakeHypervisor(self._site.env, Capacity(16, 4096, 100, "QEMU", 7, "host"))
         api = LocalApi(self._site.context.require(ComputeService), "host")
@@ -100,6 +101,18 @@ class Resources:
             self._post("/bucket/files/lifecycle/add", below=name, days="30", sure="yes")
             self._post("/bucket/files/website/allow", origin=f"https://{name}.example.org")
         self._post("/bucket/files/website/serve", index="index.html", sure="yes")
+
+    def _create_queues(self) -> None:
+        """Create queues that all have a dead-letter queue, so that their forms are alike."""
+        for kind, suffix in (("standard", ""), ("fifo", ".fifo")):
+            self._post("/queues", name="jobs", type=kind, dead_letter_queue="/new")
+            settings = {
+                **dict.fromkeys(("VisibilityTimeout", "DelaySeconds"), "0"),
+                **dict.fromkeys(("MessageRetentionPeriod", "MaximumMessageSize"), "5000"),
+                "ReceiveMessageWaitTimeSeconds": "0",
+                "dead_letter_queue": f"jobs{suffix}",
+            }
+            self._post(f"/queue/jobs-dead-letters{suffix}/settings", **settings)
 
     def _create_volumes(self) -> None:
         api = f"/volume/v3/{self._project}"

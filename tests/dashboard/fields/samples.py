@@ -213,6 +213,23 @@ SAMPLES: dict[str, dict[str, Sample]] = {
     "POST /stacks": STACK,
     "POST /stack/{stack}/update": STACK,
     "POST /stack/{stack}/preview": STACK,
+    "POST /queues": {
+        "name": NAME,
+        "max_receives": Sample("3", needs={"dead_letter_queue": "/new"}),
+    },
+    "POST /queue/{queue}/settings": {
+        **dict.fromkeys(("VisibilityTimeout", "DelaySeconds"), Sample("7")),
+        "ReceiveMessageWaitTimeSeconds": Sample("7"),
+        **dict.fromkeys(("MessageRetentionPeriod", "MaximumMessageSize"), Sample("2000")),
+        "max_receives": Sample("3"),
+    },
+    "POST /queue/{queue}/send": {
+        "body": NAME,
+        "delay": Sample("7"),
+        "group": TEXT,
+        "deduplication_id": TEXT,
+    },
+    "POST /queue/{queue}/redrive": {"rate": Sample("7")},
     "POST /alarms": ALARM,
     "POST /alarm/{alarm}/edit": ALARM,
     "POST /people": MEMBER,
