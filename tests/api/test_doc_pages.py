@@ -7,11 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import nbd_tools
+from tests.support import nbd_tools, tool_install
 from tests.support.doc_page import run_page
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.slow
+QUEUE_VENV = Path(__file__).parents[2] / ".venv" / "queue-guide"
+QUEUE_CLIENTS = (
+    *("python-openstackclient==10.5.0", "python-zaqarclient==4.7.0", "aodhclient==3.12.0"),
+    *("celery[sqs]==5.7.0", "boto3==1.44.5"),
+)
 
 
 @pytest.fixture(scope="module")
@@ -39,3 +44,9 @@ def test_documented_commands_succeed(
 ) -> None:
     nbd_tools.install("qemu-img")
     run_page(page, fresh, tmp_path, more_blocks_than=blocks)
+
+
+@pytest.mark.long
+def test_queue_guide_commands_succeed(fresh: RunningCloud, tmp_path: Path) -> None:
+    tools = tool_install.environment(QUEUE_VENV, *QUEUE_CLIENTS)
+    run_page("guides/queues.md", fresh, tmp_path, more_blocks_than=10, tools=tools)
