@@ -7,9 +7,11 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from urllib.parse import urljoin
 
 import boto3
 import pytest
+import requests
 
 from tests.api.test_bucket_programs import PROGRAMS, TOOLS_DIR, needs
 from tests.support import tool_install
@@ -103,13 +105,16 @@ def test_acknowledged_writes_have_events_on_every_proxy(cloud: RunningCloud) -> 
 def test_alarm_posts_to_a_queue(cloud: RunningCloud) -> None:
     sqs = client(cloud, "sqs")
     url = sqs.create_queue(QueueName="alarms")["QueueUrl"]
-    alarm = ("openstack", "alarm")
-    definition = (
-        "--name=queued",
-        "--type=event",
-        "--alarm-action=trust+zaqar://?queue_name=alarms",
-    )
-    cloud.run(*alarm, "create", *definition, "--event-type=volume.create.end")
+    alarm = {
+        "name": "queued",
+        "type": "event",
+        "event_rule": {"event_type": "volume.create.end"},
+        "alarm_actions": ["trust+zaqar://?queue_name=alarms"],
+    }
+    token = cloud.run("openstack", "token", "issue", "-f", "value", "-c", "id").stdout.strip()
+    alarms_url = urljoin(cloud.env["OS_AUTH_URL"], "/alarming/v2/alarms")
+    response = requests.post(alarms_url, json=alarm, headers={"X-Auth-Token": token}, timeout=60)
+    assert response.status_code == 201, response.text
     cloud.run("openstack", "volume", "create", "--size=1", "alarming")
     assert next(drain(sqs, url, wait_s=20))["alarm_name"] == "queued"
     sqs.delete_queue(QueueUrl=url)
