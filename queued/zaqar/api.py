@@ -195,7 +195,7 @@ class ZaqarApi:
         signature = request.header("url-signature")
         identity = await self._authenticate(request, is_signed=signature is not None)
         project_id = identity.account.removeprefix(ACCOUNT_PREFIX)
-        # A stranger's forged signatures must not use up the limits of the project's members.
+        # Requests with forged signatures must not use up the limits of the project's members.
         with self._service.throttle.admit(project_id if signature is None else f"{project_id}/url"):
             number = await self._authenticator.number_of(identity.account)
             if signature is not None and not number:

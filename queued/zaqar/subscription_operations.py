@@ -55,8 +55,8 @@ def create(transaction: Transaction, call: Call) -> Reply:
         raise invalid("Missing parameter subscriber in body.")
     queue = metadata.ensure_queue(transaction, call.name)
     blank = Subscription(subscriptions.queue_source(call.name), "", "", "", confirmed=True)
-    given = {key: value for key, value in document.items() if value is not None}
-    requested = _apply(transaction, call, blank, {"ttl": TTL_S_DEFAULT, "options": {}, **given})
+    members = {key: value for key, value in document.items() if value is not None}
+    requested = _apply(transaction, call, blank, {"ttl": TTL_S_DEFAULT, "options": {}, **members})
     subscription = _duplicate_of(transaction, requested)
     if subscription is None:
         subscription = subscriptions.create(transaction, requested, fifo=queue.fifo)

@@ -17,7 +17,12 @@ import requests
 from tests.support import tempest_run, tool_install
 from tests.support.running_cloud import RunningCloud
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.filterwarnings("ignore::PendingDeprecationWarning"),  # From within openstacksdk.
+    pytest.mark.filterwarnings("ignore::ResourceWarning"),
+]
 VENV = Path(__file__).parents[2] / ".venv" / "zaqar"
 PACKAGES = (
     *("tempest==47.0.0", "zaqar-tempest-plugin==4.3.0"),
