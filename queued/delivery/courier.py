@@ -93,7 +93,8 @@ class Courier:
         if not documents or not isinstance(documents, list):
             raise Refused("BadRequest", "post_data is not a JSON object with a list of messages")
         route = _route(delivery, payload.route, len(documents))
-        client, size_bytes = webhook.headers.get("Client-Id", "")[:64], len(webhook.body)
+        client = webhook.headers.get("Client-Id", "")[:64].replace("-", "").lower()
+        size_bytes = len(webhook.body)
         return lambda t: posting.post(
             t, metadata.ensure_queue(t, name), documents, size_bytes, client, route=route
         )

@@ -14,6 +14,7 @@ from queued.engine.payload import Payload
 from queued.engine.records import MESSAGE_BYTES_MAX, Message, Queue, Subscription
 from queued.engine.subscriptions import ROUTE_HEADER
 from queued.sns.notification import Notification, body_for, is_raw
+from queued.zaqar.posting import body_of
 
 ZAQAR_PLACEHOLDER = b'"$zaqar_message$"'
 ZAQAR_STEP_S = 5
@@ -62,7 +63,7 @@ def zaqar_webhook(
     options = zaqar_options(subscription)
     ttl_s = (message.expires_ms - message.sent_ms) // 1000 if message.expires_ms else 0
     document = {
-        "body": msgspec.Raw(payload.body) if payload.is_json else payload.body,
+        "body": body_of(payload),
         "ttl": ttl_s or queue.retention_s,
         "queue_name": queue.name,
         "Message_Type": "Notification",

@@ -6,18 +6,15 @@ a queue's policy denies the same operations in both APIs.
 
 from __future__ import annotations
 
-import contextlib
 import logging
 import re
 import uuid
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any
 from urllib.parse import parse_qs
 
 import msgspec
 
-from core.api.body import decode_json
 from core.api.fault import JSON, Fault, unauthorized
 from core.api.route import OWN, PUBLIC, Route, RouteTable, decode_segment
 from core.auth.access_rules import permits
@@ -33,11 +30,10 @@ from queued.aws import authorization
 from queued.aws.accounts import Arn
 from queued.aws.authentication import MEMBER_ROLES
 from queued.engine import queues, subscriptions
-from queued.engine.payload import Payload
 from queued.engine.transaction import Transaction
 from queued.service import QueueService
 from queued.storage.project import Project
-from queued.zaqar import discovery, metadata, signed_urls
+from queued.zaqar import discovery, metadata, posting, signed_urls
 from queued.zaqar import message_operations as message
 from queued.zaqar import queue_operations as queue
 from queued.zaqar import subscription_operations as subscription
@@ -339,7 +335,7 @@ async def _respond(project: Project, reply: Reply) -> Response:
     if document is not None and reply.messages:
         payloads = await project.payloads(reply.messages)
         rendered = [
-            {**item, "body": _body_of(payload)}
+            {**item, "body": posting.body_of(payload)}
             for item, payload in zip(document.get("messages", [document]), payloads, strict=True)
             if payload is not None  # Otherwise, the message has been deleted meanwhile.
         ]
@@ -355,13 +351,3 @@ async def _respond(project: Project, reply: Reply) -> Response:
     if document is None:
         return Response(reply.status, headers)
     return Response(reply.status, [JSON, *headers], msgspec.json.encode(document))
-
-
-def _body_of(payload: Payload) -> Any:
-    """Return a message's body. Text from SQS is a string, unless it is a JSON object or array."""
-    if payload.is_json:
-        return msgspec.Raw(payload.body)
-    if payload.body.lstrip().startswith(("{", "[")):
-        with contextlib.suppress(ValueError):
-            return decode_json(payload.body.encode())
-    return payload.body

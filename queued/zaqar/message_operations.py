@@ -100,10 +100,10 @@ def show(transaction: Transaction, call: Call) -> Reply:
 def delete(transaction: Transaction, call: Call) -> Reply:
     """Delete a message. If it is claimed, the request must name its claim."""
     for message in _find(transaction, call, [call.item_id]):
-        given, current = call.text("claim_id") or None, _claim_id(transaction, message)
-        if given == current:
+        named_id, current = call.text("claim_id") or None, _claim_id(transaction, message)
+        if named_id == current:
             _remove(transaction, message)
-        elif given is None:
+        elif named_id is None:
             description = "This message is claimed; it cannot be deleted without a valid claim ID."
             raise ZaqarError(403, "Unable to delete", description)
         elif current is None:
@@ -144,16 +144,16 @@ def _pop(transaction: Transaction, call: Call, count: int) -> Reply:
     if not 1 <= count <= PAGE_SIZE_MAX:
         raise invalid(f"Pop value must be at least 1 and may not be greater than {PAGE_SIZE_MAX}.")
     call.authorize(transaction, "ReceiveMessage", call.name)
-    held = _receive(transaction, call, count, CLAIM_S_MIN)
+    claimed = _receive(transaction, call, count, CLAIM_S_MIN)
 
     def finish(later: Transaction) -> None:
         if queue := queues.find(later, call.name):
-            for message in held:
+            for message in claimed:
                 if current := messages.find(later, queue, message.sequence):
                     _remove(later, current)
 
-    unclaimed = [replace(message, hold=0) for message in held]
-    return _reply(transaction, call, unclaimed)._replace(finish=finish if held else None)
+    unclaimed = [replace(message, hold=0) for message in claimed]
+    return _reply(transaction, call, unclaimed)._replace(finish=finish if claimed else None)
 
 
 def create_claim(transaction: Transaction, call: Call) -> Reply:
@@ -161,22 +161,22 @@ def create_claim(transaction: Transaction, call: Call) -> Reply:
     ttl_s, grace_s = _claim_durations(call.document())
     # openstacksdk sends the limit in the body.
     limit = call.limit(integer_field(call.document(), "limit", PAGE_SIZE_DEFAULT))
-    held = _receive(transaction, call, limit, ttl_s)
-    if not held:
+    claimed = _receive(transaction, call, limit, ttl_s)
+    if not claimed:
         return Reply(204)
     if len(transaction.state.claims) >= CLAIMS_MAX:
         raise forbidden(f"The project has {CLAIMS_MAX} claims. Release some, or let them expire.")
-    held = _hold(transaction, held, ttl_s, grace_s)
-    location = f"{call.path}/{_claim_id(transaction, held[0])}"
-    return _reply(transaction, call, held)._replace(status=201, location=location)
+    claimed = _hold(transaction, claimed, ttl_s, grace_s)
+    location = f"{call.path}/{_claim_id(transaction, claimed[0])}"
+    return _reply(transaction, call, claimed)._replace(status=201, location=location)
 
 
 def show_claim(transaction: Transaction, call: Call) -> Reply:
     """Return a claim with the messages that it still holds."""
-    claim, held = _get_claim(transaction, call)
+    claim, claimed = _get_claim(transaction, call)
     age_s = (transaction.now_ms - claim.created_ms) // 1000
     ttl_s = (claim.expires_ms - claim.created_ms) // 1000
-    return _reply(transaction, call, held, age=age_s, ttl=ttl_s, href=call.path)
+    return _reply(transaction, call, claimed, age=age_s, ttl=ttl_s, href=call.path)
 
 
 def renew_claim(transaction: Transaction, call: Call) -> Reply:
@@ -226,17 +226,19 @@ def _lacks_dead_letter_queue(transaction: Transaction, queue: Queue, limit: int)
     )
 
 
-def _hold(transaction: Transaction, held: list[Message], ttl_s: int, grace_s: int) -> list[Message]:
+def _hold(
+    transaction: Transaction, claimed: list[Message], ttl_s: int, grace_s: int
+) -> list[Message]:
     """Store the claim of received messages, and let them outlive it by the grace period."""
     end_ms = transaction.now_ms + ttl_s * 1000
     extended = []
-    for message in held:
+    for message in claimed:
         expires_ms = message.expires_ms and max(message.expires_ms, end_ms + grace_s * 1000)
         extended.append(replace(message, visible_ms=end_ms, expires_ms=expires_ms))
         transaction.put_message(extended[-1])
-    sequences = tuple(message.sequence for message in held)
-    claim = Claim(held[0].hold, sequences, transaction.now_ms, end_ms)
-    key = f"{held[0].queue}/{_claim_id(transaction, extended[0])}"
+    sequences = tuple(message.sequence for message in claimed)
+    claim = Claim(claimed[0].hold, sequences, transaction.now_ms, end_ms)
+    key = f"{claimed[0].queue}/{_claim_id(transaction, extended[0])}"
     transaction.put(transaction.state.claims, key, claim)
     return extended
 
@@ -252,13 +254,13 @@ def _claimed_messages(transaction: Transaction, queue_name: str, claim_id: str) 
 
 def _get_claim(transaction: Transaction, call: Call) -> tuple[Claim, list[Message]]:
     claim = transaction.state.claims.get(f"{call.name}/{call.item_id}")
-    held = _claimed_messages(transaction, call.name, call.item_id)
-    if claim is None or not held:
+    claimed = _claimed_messages(transaction, call.name, call.item_id)
+    if claim is None or not claimed:
         raise not_found(
             f"Claim {call.item_id} does not exist in queue {call.name} for project "
             f"{call.project_id}"
         )
-    return claim, held
+    return claim, claimed
 
 
 def _claim_id(transaction: Transaction, message: Message) -> str | None:

@@ -1,11 +1,13 @@
-"""Posting of JSON documents to a queue, which is created on demand. Pure."""
+"""The posting of JSON documents as messages, and the conversion of messages to JSON. Pure."""
 
 from __future__ import annotations
 
+import contextlib
 from typing import Any
 
 import msgspec
 
+from core.api.body import decode_json
 from queued.engine import subscriptions
 from queued.engine.messages import Outgoing
 from queued.engine.payload import Payload, encode_payload
@@ -81,3 +83,13 @@ def _body_text(queue: Queue, document: dict[str, Any]) -> str:
             f"A message body exceeds the queue's MaximumMessageSize of {queue.message_bytes_max}."
         )
     return text.decode()
+
+
+def body_of(payload: Payload) -> Any:
+    """Return a message's body. Text from SQS is a string, unless it is a JSON object or array."""
+    if payload.is_json:
+        return msgspec.Raw(payload.body)
+    if payload.body.lstrip().startswith(("{", "[")):
+        with contextlib.suppress(ValueError):
+            return decode_json(payload.body.encode())
+    return payload.body

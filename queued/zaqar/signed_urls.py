@@ -22,7 +22,7 @@ LIFETIME_US_DEFAULT = 86_400 * 1_000_000
 SIGNATURE_BYTES = 32
 RESOURCES = ("messages", "subscriptions", "claims")
 METHODS = ("GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "DELETE")
-# The SQS actions that a URL delegates, if they differ from ReceiveMessage.
+# The SQS actions that a URL delegates, if they are not only ReceiveMessage.
 _ACTIONS = {
     ("messages", "POST"): ("SendMessage",),
     ("messages", "DELETE"): ("ReceiveMessage", "DeleteMessage"),

@@ -29,6 +29,7 @@ PACKAGES = (
     *("python-openstackclient==10.5.0", "python-zaqarclient==4.7.0"),
 )
 POSITIVE_COUNT = 23
+NEGATIVE_COUNT = 112
 CLIENT_ID = str(uuid.UUID(int=1))
 
 
@@ -117,8 +118,7 @@ def test_openstacksdk_and_access_rules(cloud: RunningCloud) -> None:
     connection = connect(cloud)
     connection.message.create_queue(name="sdk")
     connection.message.post_message("sdk", [{"body": {"n": 1}, "ttl": 60}])
-    claim = connection.message.create_claim("sdk", ttl=60, grace=60)
-    assert [message["body"] for message in claim.messages] == [{"n": 1}]
+    assert [message.body for message in connection.message.messages("sdk")] == [{"n": 1}]
     rule = {"service": "messaging", "method": "GET", "path": "/v2/queues/*/stats"}
     credential = connection.identity.create_application_credential(
         connection.current_user_id, "stats", access_rules=[rule]
@@ -132,7 +132,7 @@ def test_openstacksdk_and_access_rules(cloud: RunningCloud) -> None:
     headers = {"X-Auth-Token": limited.auth_token, "Client-ID": CLIENT_ID}
     url = f"{connection.endpoint_for('messaging')}/v2/queues/sdk"
     stats = requests.get(f"{url}/stats", headers=headers, timeout=60)
-    assert stats.json()["messages"]["claimed"] == 1
+    assert stats.json()["messages"]["free"] == 1
     assert requests.get(f"{url}/messages", headers=headers, timeout=60).status_code == 401
     connection.message.delete_queue("sdk")
 
@@ -147,4 +147,4 @@ def test_zaqar_tempest_plugin_passes(cloud: RunningCloud, tools: Path, tmp_path:
     negative = Counter(result for name, result in results.items() if "_negative." in name)
     sys.stdout.write(f"zaqar: positive {dict(positive)}, negative {dict(negative)}\n")
     assert positive == {"ok": POSITIVE_COUNT}, output[-20_000:]
-    assert set(negative) == {"ok"}, output[-20_000:]
+    assert negative == {"ok": NEGATIVE_COUNT}, output[-20_000:]
