@@ -239,6 +239,7 @@ class ZaqarApi:
             project_id=project_id,
             path=decode_segment(_raw_path(request)).rstrip("/"),
             name=variables.get("name", ""),
+            arn=str(Arn("sqs", self._region, principal.number, variables.get("name", ""))),
             item_id=variables.get("id", ""),
             query=parse_qs(request.query),
             content_type=_content_type(request),

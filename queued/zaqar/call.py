@@ -82,6 +82,7 @@ class Call:
     Attributes:
         path: The decoded path, starting with `/v2`.
         name: The name of the queue in the path, or "".
+        arn: The ARN of that queue in SQS.
         item_id: The ID of the message, claim or subscription in the path, or "".
         client: The `Client-ID` as 32 hexadecimal digits.
         user_id: The caller, or "" for the holder of a signed URL.
@@ -93,6 +94,7 @@ class Call:
     project_id: str
     path: str
     name: str
+    arn: str
     item_id: str
     query: dict[str, list[str]]
     content_type: str

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from itertools import islice
 
+import msgspec
+
 from core.timestamps import format_seconds
 from queued.engine import messages, queues, subscriptions
 from queued.engine.records import RETENTION_S_MAX, Message, Queue
@@ -81,6 +83,11 @@ def _check_dead_letter_queue(transaction: Transaction, call: Call, queue: Queue)
     if name == queue.name or target.fifo != queue.fifo:
         raise invalid("_dead_letter_queue must name another queue of the same type.")
     call.authorize(transaction, "SendMessage", name)
+    if text := target.attributes.get("RedriveAllowPolicy"):
+        policy = msgspec.json.decode(text)
+        is_listed = call.arn in policy.get("sourceQueueArns", ())
+        if policy["redrivePermission"] != "allowAll" and not is_listed:
+            raise invalid(f"The RedriveAllowPolicy of queue {name} does not allow this queue.")
 
 
 def delete(transaction: Transaction, call: Call) -> Reply:

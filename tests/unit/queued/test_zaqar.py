@@ -159,10 +159,13 @@ async def test_queues_are_listed_filtered_and_patched(site):
     ] == 0
     assert (await site.patch("replace", missing=1)).status == 409
     assert await site.status("PATCH", QUEUE, []) == 415
+    closed = {"RedriveAllowPolicy": '{"redrivePermission": "denyAll"}'}
+    await create_queue(site.project, "closed", attributes=closed)
     for key, value in (
         ("_default_message_ttl", 59),
         ("_max_claim_count", True),
         ("_dead_letter_queue", "q"),
+        ("_dead_letter_queue", "closed"),
         ("_flavor", "gold"),
         ("_retry_policy", {"minimum_delay": 40}),
         ("large", "x" * 70_000),
