@@ -223,6 +223,10 @@ TARGETS = {
         "The benchmark programs, at a tiny scale",
         "unit/bench/test_commands.py unit/bench/test_object.py",
     ),
+    "queues": Target(
+        "Queues: upstream test suites and real clients",
+        "api/test_zaqar.py",
+    ),
     "queues-faults": Target(
         "Queues: restarts, hang-ups and lost nodes",
         "system/test_queue_daemon.py",
