@@ -31,7 +31,7 @@ from queued.delivery.worker import DeliveryWorker
 from queued.internal import InternalApi
 from queued.peers import CONNECT_TIMEOUT_S, Peers
 from queued.server import Api, QueueServer
-from queued.service import QueueService, Worker
+from queued.service import QueueService
 from queued.sns.api import SnsApi
 from queued.sqs.api import SqsApi
 from queued.sqs.move_tasks import MoveWorker
@@ -49,21 +49,12 @@ FLUSH_TIMEOUT_S = 2.0  # Wait at shutdown for replaced blobs to be recorded.
 
 def create_apis(service: QueueService, authenticator: Authenticator, region: str) -> dict[str, Api]:
     """Create the APIs, by their names in `queue_wire`."""
-    apis: dict[str, Api] = {}
-    apis[wire.SQS] = SqsApi(service, authenticator, region)
-    apis[wire.ZAQAR] = ZaqarApi(service, authenticator, region)
-    apis[wire.INTERNAL] = InternalApi(service, authenticator, region)
-    apis[wire.SNS] = SnsApi(service, authenticator, region)
-    return apis
-
-
-def create_workers(
-    service: QueueService, authenticator: Authenticator, region: str
-) -> list[Worker]:
-    """Create the background workers."""
-    workers: list[Worker] = []
-    workers.append(MoveWorker())
-    return workers
+    return {
+        wire.SQS: SqsApi(service, authenticator, region),
+        wire.SNS: SnsApi(service, authenticator, region),
+        wire.ZAQAR: ZaqarApi(service, authenticator, region),
+        wire.INTERNAL: InternalApi(service, authenticator, region),
+    }
 
 
 async def follow_membership(peers: Peers, trust: Trust) -> None:
@@ -96,7 +87,7 @@ async def serve(data: Path) -> None:
     objects, masters = StoreObjects(store, wire.ACCOUNT), FileMasterKeys(installation.object_keys)
     service = QueueService(env, objects, masters, config.queue, peers.owner_of)
     authenticator = RpcAuthenticator(identity)
-    service.workers.append(DeliveryWorker(service, authenticator))
+    service.workers += [DeliveryWorker(service, authenticator), MoveWorker()]
     server = QueueServer(service, create_apis(service, authenticator, config.region), peers)
     await asyncio.gather(
         cluster.wait_up(DEPENDENCY_TIMEOUT_S), identity.wait_synced(DEPENDENCY_TIMEOUT_S)
