@@ -1,4 +1,4 @@
-"""The alarm actions `zaqar://` and `trust+zaqar://`, in the three forms that Aodh documents. Pure.
+"""The alarm actions `zaqar://` and `trust+zaqar://`, in the three forms that Aodh documents.
 
 - `zaqar://?topic=TOPIC&subscriber=URL&ttl=SECONDS` posts to the queue `ALARM_ID-TOPIC`.
 - `zaqar://?queue_name=…&project_id=…&signature=…&expires=…&paths=…&methods=…` uses a signed URL.

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import itertools
 import re
-from base64 import b64encode
 from collections.abc import Sequence
 from typing import NamedTuple
-from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -148,7 +146,7 @@ def _parse_rule(call: Call, node: Node, service: str) -> Rule:
             raise invalid_argument("Event", event_type, text)
     rule_id = node.value("Id")
     if not rule_id:
-        rule_id = b64encode(str(UUID(bytes=call.env.random_bytes(16), version=4)).encode()).decode()
+        rule_id = call.env.random_bytes(16).hex()
     if len(rule_id) > ID_LENGTH_MAX:
         text = f"ID length exceeded allowed limit of {ID_LENGTH_MAX}"
         raise invalid_argument("Id", rule_id, text)
