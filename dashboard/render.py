@@ -94,6 +94,14 @@ def aws(params: dict[str, Any]) -> str:
     return f"--cli-input-json {shell(json.dumps(params))}"
 
 
+def sqs_command(site: str) -> str:
+    """Return the start of an `aws sqs` command.
+
+    Version 1 of the AWS CLI ignores `AWS_ENDPOINT_URL` for SQS, and would call Amazon instead.
+    """
+    return f"aws sqs --endpoint-url {shell(site)} \\\n  "
+
+
 def last(name: str) -> str:
     """Quote a final command argument, adding `--` if it looks like an option."""
     return f"-- {shell(name)}" if name.startswith("-") else shell(name)
@@ -130,6 +138,7 @@ TEMPLATES.filters |= {
     "latency": format_latency,
     "shell": shell,
     "aws": aws,
+    "sqs_command": sqs_command,
     "last": last,
     "form_name": encode_form_name,
     "duration": duration,

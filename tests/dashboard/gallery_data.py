@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from typing import Any
 
 from dashboard.pages.compute.stack_creation import EXAMPLE_TEXTS
 from tests.dashboard.cloud_resources import CloudResources
+from tests.dashboard.test_compute_pages import wait_for_text
 from tests.support.running_cloud import RunningCloud
 
 REPORT = "reports/2026/quarterly-report-for-the-board.txt"
@@ -53,7 +55,9 @@ def create_queues(resources: CloudResources) -> None:
         for _ in range(2):  # The second receive moves the messages to the dead-letter queue.
             sqs.receive_message(QueueUrl=url, MaxNumberOfMessages=10, VisibilityTimeout=0)
         if is_redriven:
-            post("/console/queue/thumbnails-dead-letters/redrive")
+            page = "/console/queue/thumbnails-dead-letters"
+            post(f"{page}/redrive")
+            wait_for_text(partial(resources.visitor.get, page), "completed")
     send(4200, 3)
     send(4300, 1, delay_s=900)
     sqs.receive_message(QueueUrl=url, VisibilityTimeout=3600)

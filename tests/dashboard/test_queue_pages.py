@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator
 from typing import Any
 
@@ -140,6 +141,19 @@ def test_reader_sees_no_forms_and_cannot_change_a_queue(
         assert (page.status, page.values("//main//form//button")) == (200, [])
     assert "returned 403" in reader.post(f"{path}/send", body="x").main
     assert admin.get(path).status == 404
+
+
+def test_queue_policy_can_hide_the_messages(site: ConsoleHarness, member: ConsoleUser) -> None:
+    path, context = member.post("/console/queues", name="secret").path, api_context(site, member)
+    queue = site.run(client.get_queue(context, "secret"))
+    deny = {"Effect": "Deny", "Principal": "*", "Action": "sqs:ReceiveMessage"}
+    attributes = {"Policy": json.dumps({"Statement": [deny | {"Resource": queue.arn}]})}
+    site.run(
+        client.call_sqs(context, "SetQueueAttributes", QueueUrl=queue.url, Attributes=attributes)
+    )
+    page = member.post(f"{path}/send", body="confidential")
+    assert (page.status, "confidential" in page.text) == (200, False)
+    assert "do not have permission" in page.main
 
 
 def test_topics_are_listed_with_their_subscriptions(

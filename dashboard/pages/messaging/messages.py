@@ -59,17 +59,23 @@ async def messages(context: PageRequest, message: str = "") -> Response:
     )
 
 
-async def _inspect(context: PageRequest, queue: Queue) -> tuple[list[dict[str, Any]], str]:
+async def _inspect(context: PageRequest, queue: Queue) -> tuple[list[dict[str, Any]] | None, str]:
     """Return a page of messages in any state, and the marker of the next page.
 
-    SQS can only show a message by receiving it. Zaqar's listing changes nothing.
+    SQS can only show a message by receiving it. Zaqar's listing changes nothing. The page is None
+    if the user may not read messages.
     """
     query = dict.fromkeys(("echo", "include_claimed", "include_delayed"), "true")
     query["limit"] = str(ROWS_MAX)
     if marker := context.query.get("after"):
         query["marker"] = marker
     path = f"/queues/{quote(queue.name, safe='')}/messages?{urlencode(query)}"
-    listing = await client.call_zaqar(context, path)
+    try:
+        listing = await client.call_zaqar(context, path)
+    except Refused as error:
+        if error.code != "403":
+            raise
+        return None, ""
     rows = [row | {"body": _text_of(row["body"])} for row in listing["messages"]]
     links = [link["href"] for link in listing["links"] if link["rel"] == "next"]
     if len(rows) < ROWS_MAX or not links:
