@@ -9,9 +9,10 @@ from core.rpc import queue_wire as wire
 from core.rpc.queue_client import QueueClient
 from core.settings.queue import QueueSettings
 from proxy.encryption.master_keys import FixedMasterKeys
-from queued.main import create_apis, create_workers
+from queued.main import create_apis
 from queued.server import QueueServer
 from queued.service import QueueService
+from queued.sqs.move_tasks import MoveWorker
 from tests.support.console_objects import ConsoleObjectStore
 from volume.objects import StoreObjects
 
@@ -34,7 +35,7 @@ class ConsoleQueues(QueueClient):
             masters = FixedMasterKeys(b"m" * 32)
             self.service = QueueService(self._env, objects, masters, QueueSettings())
             arguments = self.service, self._store.authenticator, self._region
-            self.service.workers += create_workers(*arguments)
+            self.service.workers.append(MoveWorker())
             self._server = QueueServer(self.service, create_apis(*arguments), cast("Any", None))
         return await self._server.handle(head, body)
 
