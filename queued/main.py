@@ -31,7 +31,7 @@ from queued.delivery.worker import DeliveryWorker
 from queued.internal import InternalApi
 from queued.peers import CONNECT_TIMEOUT_S, Peers
 from queued.server import Api, QueueServer
-from queued.service import QueueService
+from queued.service import QueueService, Worker
 from queued.sns.api import SnsApi
 from queued.sqs.api import SqsApi
 from queued.sqs.move_tasks import MoveWorker
@@ -55,6 +55,11 @@ def create_apis(service: QueueService, authenticator: Authenticator, region: str
         wire.ZAQAR: ZaqarApi(service, authenticator, region),
         wire.INTERNAL: InternalApi(service, authenticator, region),
     }
+
+
+def create_workers(service: QueueService, authenticator: Authenticator) -> list[Worker]:
+    """Create the background workers."""
+    return [DeliveryWorker(service, authenticator), MoveWorker()]
 
 
 async def follow_membership(peers: Peers, trust: Trust) -> None:
@@ -87,7 +92,7 @@ async def serve(data: Path) -> None:
     objects, masters = StoreObjects(store, wire.ACCOUNT), FileMasterKeys(installation.object_keys)
     service = QueueService(env, objects, masters, config.queue, peers.owner_of)
     authenticator = RpcAuthenticator(identity)
-    service.workers += [DeliveryWorker(service, authenticator), MoveWorker()]
+    service.workers += create_workers(service, authenticator)
     server = QueueServer(service, create_apis(service, authenticator, config.region), peers)
     await asyncio.gather(
         cluster.wait_up(DEPENDENCY_TIMEOUT_S), identity.wait_synced(DEPENDENCY_TIMEOUT_S)
