@@ -6,6 +6,7 @@ subscription is stored, but can never be confirmed.
 
 from __future__ import annotations
 
+import re
 from itertools import islice
 from typing import Any
 
@@ -13,7 +14,6 @@ import msgspec
 from msgspec.structs import replace
 
 from core.errors import Refused
-from core.http.message import is_header_name
 from core.http.ssrf import URL_CHARS_MAX, parse_url
 from core.timestamps import TIME_US_MAX
 from queued.engine import queues, subscriptions
@@ -25,6 +25,7 @@ from queued.zaqar.call import Call, JsonObject, Reply, conflict, forbidden, inva
 TTL_S_DEFAULT = 3600
 OPTIONS_BYTES_MAX = 16 * 1024
 PROTOCOLS = ["http", "https", "mailto", "trust+http", "trust+https"]
+_HEADER = re.compile(r"[\w!#$%&'*+.^`|~-]+\n[ -~]*", re.ASCII)  # A name, a newline and a value.
 _CONFIRMED_BY_CLIENT = "confirmed_by_client"  # An attribute that `confirm` sets to "true" or "".
 _DUPLICATE = (
     "Such subscription already exists. Subscriptions are unique by project + queue + subscriber "
@@ -190,7 +191,7 @@ def _options_text(options: Any) -> str:
         raise invalid("The option post_data must be a string.")
     headers = options.get("post_headers", {})
     if not isinstance(headers, dict) or not all(
-        is_header_name(name) and isinstance(value, str) and value.isascii() and value.isprintable()
+        isinstance(value, str) and _HEADER.fullmatch(f"{name}\n{value}")
         for name, value in headers.items()
     ):
         raise invalid("The option post_headers must map header names to printable ASCII strings.")
