@@ -118,7 +118,7 @@ def settings_of(arn: Arn, queue: Queue) -> dict[str, str]:
         values["ContentBasedDeduplication"] = str(queue.content_deduplication).lower()
         values["DeduplicationScope"] = "messageGroup" if queue.deduplicates_by_group else "queue"
         values["FifoThroughputLimit"] = "perQueue"
-    if queue.dead_letter_queue:
+    if queue.dead_letter_queue and queue.max_receive_count:  # Zaqar can set only one of them.
         target_arn = str(arn._replace(name=queue.dead_letter_queue))
         redrive_policy = _RedrivePolicy(target_arn, queue.max_receive_count)
         values[REDRIVE_POLICY] = msgspec.json.encode(redrive_policy).decode()
