@@ -220,8 +220,8 @@ TARGETS = {
         operations/test_packages.py::test_package_runs""",
     ),
     "benchmarks": Target(
-        "The benchmark programs, at a tiny scale",
-        "unit/bench/test_commands.py unit/bench/test_object.py",
+        "The benchmark programs at a tiny scale, and the queue performance targets",
+        "unit/bench/test_commands.py unit/bench/test_object.py system/test_queue_performance.py",
     ),
     "queues": Target(
         "Queues: upstream test suites and real clients",
@@ -229,7 +229,7 @@ TARGETS = {
     ),
     "queues-faults": Target(
         "Queues: restarts, hang-ups and lost nodes",
-        "system/test_queue_daemon.py",
+        "system/test_queue_daemon.py system/test_queue_nodes.py",
     ),
 }
 
