@@ -30,6 +30,7 @@ from core.observability.request_scope import (
     FORM,
     PRESIGNED,
     SIGNATURE,
+    TOKEN,
 )
 from proxy.audit import name_caller
 from proxy.authenticator import Authenticator
@@ -275,8 +276,7 @@ class S3Api:
         if authenticated is None:
             if request.method == "POST" and not request.query and post.is_form(headers):
                 return await self._handle_form(request)
-            verified, identity = sigv4.unsigned(headers), ANONYMOUS_IDENTITY
-            del request.context[ACTOR]
+            verified, identity = sigv4.unsigned(headers), await self._unsigned_caller(request)
         else:
             verified, identity = authenticated[0], authenticated[1].identity
             name_caller(request, identity, PRESIGNED if verified.signed.presigned else SIGNATURE)
@@ -302,6 +302,24 @@ class S3Api:
             await call.check_owner(owner)
         await authorize_operation(call, operation)
         return await HANDLERS[operation](call)
+
+    async def _unsigned_caller(self, request: Request) -> Identity:
+        """Return the identity of an unsigned request, which is usually anonymous.
+
+        Swift has no notification configuration, so stacks set it here with a Keystone token.
+        """
+        token = request.header("x-auth-token")
+        if token is None or (request.method, request.query) != ("PUT", "notification"):
+            del request.context[ACTOR]
+            return ANONYMOUS_IDENTITY
+        try:
+            identity = await self._authenticator.identify(token)
+        except Refused:
+            raise S3Error("AccessDenied", "The token is invalid or has expired.") from None
+        if identity.access_rules_allow is not None:
+            raise S3Error("AccessDenied", "A token with access rules cannot be used with S3.")
+        name_caller(request, identity, TOKEN)
+        return identity
 
     async def _handle_control(
         self,
