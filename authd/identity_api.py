@@ -8,6 +8,7 @@ from typing import Any, Protocol
 import msgspec
 import sqlalchemy as sa
 
+from authd.accounts import numbers
 from authd.assignment import grants
 from authd.authentication import authenticator
 from authd.basic_auth import basic_authenticator
@@ -17,6 +18,7 @@ from authd.login.methods import find_user
 from authd.login.scope import EntityRef
 from authd.resource import domains, projects
 from authd.service import Service
+from authd.stack_users import StackUsers
 from core.api.app import Authenticate
 from core.auth.key_cache import KeyLookup
 from core.auth.service_token import ServiceIdentity, on_behalf
@@ -44,6 +46,7 @@ class IdentityAPI:
         now_us: The clock against which credentials expire.
         vault: The encryption of stored secrets.
         revoked: The revocations that apply to tokens.
+        stack_users: The users with which the guests of stacks log in.
     """
 
     def __init__(self, service: Service) -> None:
@@ -52,6 +55,7 @@ class IdentityAPI:
         self.now_us = service.now_us
         self.vault = service.vault
         self.revoked = service.revoked
+        self.stack_users = StackUsers(service)
 
     def token_authenticator(self, service_type: str, prefix: str) -> Authenticate:
         """Return the token authenticator for an API with this catalog type and URL prefix."""
@@ -64,6 +68,14 @@ class IdentityAPI:
     def key_lookup(self, *, iam: bool = True) -> KeyLookup:
         """Return a cached lookup of access keys. Without `iam`, it rejects IAM and STS keys."""
         return cached_key_lookup(self._service, iam=iam)
+
+    async def account_number_of(self, project_id: str) -> str:
+        """Return a project's twelve-digit AWS account number, assigning one if needed."""
+        async with self._service.database.read() as db:
+            if number := await numbers.get_number(db, project_id):
+                return number
+        async with self._service.database.write() as db:
+            return await numbers.ensure_number(db, self._service.env, project_id)
 
     async def issue_token(self, project_id: str, user_id: str) -> str:
         """Issue a token with which a service accesses the object store on behalf of a user.

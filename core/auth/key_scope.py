@@ -11,6 +11,7 @@ import msgspec
 
 # Keystone roles that may write, and that may read, the buckets of their project.
 OPERATOR_ROLES = frozenset({"admin", "manager", "member", "swiftoperator"})
+STACK_USER_ROLE = "heat_stack_user"  # See `authd.stack_users`.
 READER_ROLES = frozenset({"reader"})
 
 _ARN_PREFIX = "arn:aws:s3:::"

@@ -18,6 +18,7 @@ import msgspec
 from core.api.fault import JSON, Fault, unauthorized
 from core.api.route import OWN, PUBLIC, Route, RouteTable, decode_segment
 from core.auth.access_rules import permits
+from core.auth.key_scope import STACK_USER_ROLE
 from core.errors import Corrupt, Forbidden, NotFound, OverQuota, Refused, Unavailable
 from core.http.message import Request, Response, with_retry_after
 from core.observability import request_scope
@@ -80,6 +81,7 @@ _UNSUPPORTED = {
 }
 _PROJECT_ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _ACCEPTS_JSON = re.compile(r"application/json|application/\*|\*/\*")
+_STACK_USER_ACTIONS = frozenset({"SendMessage", "ReceiveMessage", "DeleteMessage"})
 _READ_METHODS = frozenset({"GET", "HEAD"})
 
 
@@ -155,7 +157,9 @@ class ZaqarApi:
             raise unauthorized()
         return identity
 
-    async def _authenticate(self, request: Request, *, is_signed: bool) -> Identity:
+    async def _authenticate(
+        self, request: Request, action: str, name: str, *, is_signed: bool
+    ) -> Identity:
         """Return a caller whose role permits the request's method.
 
         For a signed URL, return a member without a user. The operation verifies the signature.
@@ -175,6 +179,12 @@ class ZaqarApi:
             identity.verified is None or not MEMBER_ROLES.isdisjoint(_roles(identity))
         )
         may_read = identity.reader and request.method in _READ_METHODS
+        # The guest of a stack resource may use the one queue that is named after its user.
+        is_member |= (
+            STACK_USER_ROLE in _roles(identity)
+            and action in _STACK_USER_ACTIONS
+            and name == identity.principal.user_id
+        )
         # IAM policies name no Zaqar actions, so an IAM user or role has no access.
         if identity.iam.policies is not None or not (is_member or may_read):
             raise forbidden()
@@ -189,7 +199,9 @@ class ZaqarApi:
         variables: dict[str, str],
     ) -> Response:
         signature = request.header("url-signature")
-        identity = await self._authenticate(request, is_signed=signature is not None)
+        identity = await self._authenticate(
+            request, action, variables.get("name", ""), is_signed=signature is not None
+        )
         project_id = identity.account.removeprefix(ACCOUNT_PREFIX)
         # Requests with forged signatures must not use up the limits of the project's members.
         with self._service.throttle.admit(project_id if signature is None else f"{project_id}/url"):
