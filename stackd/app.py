@@ -10,7 +10,7 @@ from core.api.app import ApiConventions, Authenticate
 from core.api.route import PUBLIC, Route
 from core.api.signed_query import signed_query_authenticator
 from core.http.client import Client
-from core.installation import local_url, object_url
+from core.installation import api_url, identity_url, local_url, object_url
 from core.rpc.link import split_host
 from core.rpc.mtls import Trust
 from core.service.context import CatalogEntry, ServiceContext
@@ -26,6 +26,7 @@ from stackd.api.view import with_masked_credentials
 from stackd.cloudformation.api import FORM_BYTES_MAX, NAMESPACE, CloudFormation
 from stackd.containers import Containers
 from stackd.fault import error_response
+from stackd.messaging import Messaging
 from stackd.migrations import SCHEMA
 from stackd.rules import POLICY
 from stackd.service import Service
@@ -54,16 +55,26 @@ def routes_of(service: Service) -> list[Route]:
 
 async def open_service(context: ServiceContext) -> Service:
     """Create the orchestration service."""
-    config = context.config
+    config, identity = context.config, context.require(IdentityAPI)
     has_peers = config.database and config.cluster_listen is not None
     containers = Containers(
         Client(local_url(config, config.object_port)),
-        context.require(IdentityAPI).issue_token,
+        identity.issue_token,
         object_url(config),
         partial(_hosts_of, Trust(context.installation.identity)) if has_peers else tuple,
     )
     iam = context.require(IamActions)
-    return context.create(Service, POLICY, context.apps, roles_of, containers, iam, config.region)
+    messaging = Messaging(
+        None if "messaging" in config.without else Client(local_url(config, config.api_port)),
+        identity.issue_token,
+        identity.account_number_of,
+        identity.stack_users,
+        api_url(config),
+        f"{identity_url(config)}/v3",
+    )
+    return context.create(
+        Service, POLICY, context.apps, roles_of, containers, iam, messaging, config.region
+    )
 
 
 def _hosts_of(trust: Trust) -> set[str]:

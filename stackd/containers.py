@@ -94,18 +94,29 @@ class Containers:
             Refused: The request was rejected, or the credential is restricted.
             Unavailable: The object store failed.
         """
+        return await self._send(stack, method, f"/v1/{account_of(stack)}/{path}", body, headers)
+
+    async def put_notification(self, stack: Owner, bucket: str, document: str) -> None:
+        """Set the S3 notification configuration of a bucket. Raises Refused or Unavailable."""
+        target = f"/{path_of(bucket)}?notification"
+        reply = await self._send(stack, "PUT", target, document.encode(), None)
+        if reply.status >= 300:
+            raise Refused("Refused", _error_text(reply))
+
+    async def _send(
+        self, stack: Owner, method: str, target: str, body: bytes, headers: dict[str, str] | None
+    ) -> Reply:
         if stack.get("is_narrow"):
             raise Refused(
                 "Forbidden",
                 "Objects cannot be read with a trust or with credentials that have access rules.",
             )
         token = await self._token_of(stack["project_id"], stack["user_id"])
-        target = f"/v1/{account_of(stack)}/{path}"
         request_headers = {"X-Auth-Token": token, **(headers or {})}
         reply = await self._client.call(method, target, body, headers=request_headers)
         if reply.status < 300 or reply.status in {404, 409, 412, 416}:
             return reply
-        text = f"{reply.body.decode(errors='replace')[:200].strip()} (HTTP {reply.status})"
+        text = _error_text(reply)
         if reply.status >= 500 and reply.status != 501:
             raise Unavailable("Neighbour", text)
         raise Refused("Refused", text)
@@ -139,6 +150,12 @@ class Containers:
         if len(reply.body) > TEMPLATE_BYTES_MAX:
             raise Refused("TooLong", f"the template is longer than {TEMPLATE_BYTES_MAX} bytes")
         return reply.body.decode(errors="replace")
+
+
+def _error_text(reply: Reply) -> str:
+    text = reply.body.decode(errors="replace")
+    s3_error = re.search(r"<Message>(.*?)</Message>", text)
+    return f"{(s3_error[1] if s3_error else text)[:200].strip()} (HTTP {reply.status})"
 
 
 def account_of(stack: Owner) -> str:

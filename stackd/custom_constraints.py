@@ -20,6 +20,7 @@ from core.json_types import JsonObject
 from stackd.fault import TemplateFault
 from stackd.resources.base import ResourceContext
 from stackd.template.definition import ResolvedTemplate
+from stackd.template.environment import QUEUE_NAME
 from stackd.template.hot import did_you_mean
 from stackd.template.resolver import UNKNOWN
 
@@ -59,6 +60,7 @@ FORMAT_VALIDATORS: Mapping[str, Callable[[str], Any]] = {
     "iso_8601": datetime.fromisoformat,
     "json_string": lambda text: [json.loads(text)],
     "timezone": zoneinfo.ZoneInfo,
+    "zaqar.queue": QUEUE_NAME.fullmatch,  # The queue need not exist, because a post creates it.
 }
 
 

@@ -31,6 +31,8 @@ def retained_definition(definition: StoredDefinition) -> StoredDefinition:
     without_files: StoredDefinition = {**definition, "files": {}}
     is_small = quota.size_of(without_files) <= quota.QUOTA_BYTES // RETAINED_MAX
     empty: StoredDefinition = msgspec.to_builtins(StackDefinition({VERSION_KEY: VERSIONS[-1]}))
+    # The last events of the stack are posted after its deletion.
+    empty["environment"]["event_sinks"] = definition["environment"].get("event_sinks", [])
     return without_files if is_small else empty
 
 

@@ -21,6 +21,7 @@ from core.http.ssrf import Network
 from core.service.base import BaseService, Component
 from core.sql.database import Connection
 from stackd.containers import Containers
+from stackd.messaging import Messaging
 
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
@@ -36,6 +37,7 @@ class Service(BaseService):
     roles_of: RolesOf  # `member` may modify a project, and `admin` administers it.
     containers: Containers
     iam: IamActions
+    messaging: Messaging
     region: str = "RegionOne"
     # Networks allowed for template downloads, besides the Internet.
     allow: tuple[Network, ...] = ()

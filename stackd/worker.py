@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from core.jobs.queue import JobRow, NoParameters
+from core.jobs.queue import JobRow
 from core.jobs.worker import Finish, JobHandler, Reschedule, Worker
 from core.sql import rows
 from core.sql.database import Connection
+from stackd import queue_jobs
 from stackd.db import stacks
 from stackd.engine.converge import reconcile_stack_tree
 from stackd.purge import purge_deleted
 from stackd.service import Service
+from stackd.tables.job import JobParameters
 
 PAUSE_S_MAX = 5.0  # Longest pause between reconcile passes during a slow operation.
 PASSES_MAX = 50  # Reconcile passes before yielding to other jobs.
 
 
-async def reconcile_job(service: Service, job_row: JobRow[NoParameters]) -> Finish:
+async def reconcile_job(service: Service, job_row: JobRow[JobParameters]) -> Finish:
     """Run reconcile passes on the job's root stack until its operation ends or has to wait.
 
     Return a callback for the end of the job, which enqueues another job if a new operation was
@@ -40,9 +42,13 @@ async def reconcile_job(service: Service, job_row: JobRow[NoParameters]) -> Fini
     raise Reschedule(0)
 
 
-HANDLERS = {"stack.advance": JobHandler(reconcile_job)}
+HANDLERS = {
+    "stack.advance": JobHandler(reconcile_job),
+    stacks.POST_EVENTS: JobHandler(queue_jobs.post_events, queue_jobs.drop_job),
+    stacks.POST_METADATA: JobHandler(queue_jobs.post_metadata, queue_jobs.drop_job),
+}
 
 
-def create_worker(service: Service) -> Worker[Service, NoParameters]:
+def create_worker(service: Service) -> Worker[Service, JobParameters]:
     """Create the orchestration job worker for this process."""
     return Worker(service, stacks.JOBS, HANDLERS, purge=purge_deleted)

@@ -19,7 +19,7 @@ from core.sql.database import Connection
 from core.sql.table import Partial
 from stackd.api import hidden_parameters
 from stackd.api.lookup import require_own_project
-from stackd.db import software_configs, software_deployments
+from stackd.db import software_configs, software_deployments, stacks
 from stackd.db.software_configs import time_text
 from stackd.fault import StackFault
 from stackd.service import Handlers
@@ -132,6 +132,7 @@ class Deployments(Handlers):
             await software_configs.check_row_limit(db, TABLE, DEPLOYMENTS_MAX, in_project)
             await software_configs.check_row_limit(db, TABLE, PER_SERVER_MAX, on_server)
             await rows.insert(db, TABLE, row)
+            await self._notify_server(db, row)
         return {"software_deployment": _render(row)}
 
     async def show(self, call: ApiRequest) -> dict[str, Any]:
@@ -147,6 +148,7 @@ class Deployments(Handlers):
             changes = await self._validated_fields(db, call)
             changes["updated_us"] = self._service.now_us()
             await rows.update(db, TABLE, row["id"], changes)
+            await self._notify_server(db, row)
         return {"software_deployment": _render({**row, **changes})}
 
     async def delete(self, call: ApiRequest) -> None:
@@ -154,6 +156,10 @@ class Deployments(Handlers):
         async with self._database.write() as db:
             row = await self._load_from_path(db, call)
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
+            await self._notify_server(db, row)
+
+    async def _notify_server(self, db: Connection, row: DeploymentRow) -> None:
+        await stacks.post_server_metadata(db, self._service, row["project_id"], row["server_id"])
 
 
 def _render(row: DeploymentRow) -> JsonObject:

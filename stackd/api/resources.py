@@ -167,9 +167,16 @@ class Resources(Handlers):
     async def metadata(self, call: ApiRequest) -> dict[str, Any]:
         """Return a resource's metadata.
 
-        For a server with Heat agents, this includes its software deployments.
+        For a server with Heat agents, this includes its software deployments. As in Heat, a
+        resource of the template whose creation has not started has empty metadata.
         """
         async with self._database.read() as db:
+            stack, name = await find_stack(db, call), call.variables["resource_name"]
+            if stack["status"] == stacks.IN_PROGRESS and stack["action"] == stacks.CREATE:
+                template = stack["definition"]["template"]
+                is_declared = name in (template.get("resources") or template.get("Resources") or ())
+                if is_declared and not await stacks.resources_by_name(db, stack["id"], name):
+                    return {"metadata": {}}
             stack, row = await self._load_from_path(db, call)
             resource_metadata = row["metadata"]
             if row["properties"].get("user_data_format") == SOFTWARE_CONFIG:

@@ -8,6 +8,7 @@ import msgspec
 
 from core.api.fault import bad_request
 from stackd.db import stacks
+from stackd.fault import TemplateFault
 from stackd.service import Service
 from stackd.tables.documents import StoredDefinition
 from stackd.tables.stack import StackRow
@@ -30,6 +31,8 @@ def validate_stack(service: Service, row: StackRow) -> ResolvedTemplate:
     """Resolve a stack's template and validate all resources. Raises TemplateFault."""
     resolved = stacks.resolve_template(row)
     validate_tree(service, row, resolved)
+    if resolved.environment.event_sinks and service.messaging.client is None:
+        raise TemplateFault("the messaging service is disabled", "environment.event_sinks")
     return resolved
 
 

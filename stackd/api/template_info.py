@@ -169,7 +169,7 @@ class TemplateInfo(Handlers):
             "parameters": dict(environment.parameters),
             "parameter_defaults": dict(environment.parameter_defaults),
             "resource_registry": registry,
-            "event_sinks": [],
+            "event_sinks": environment.event_sinks,
         }
         return result, resolved
 

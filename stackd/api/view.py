@@ -20,6 +20,8 @@ from stackd.resources.amazon_user import ACCESS_KEY
 from stackd.resources.base import physical_resource_name
 from stackd.resources.nested import NestedStack
 from stackd.resources.registry import deletion_policy_of, stored_type
+from stackd.resources.wait_conditions import SECRET_PATTERN
+from stackd.resources.zaqar import SIGNED_URL
 from stackd.service import Service
 from stackd.tables.documents import StoredDefinition
 from stackd.tables.event import EventRow
@@ -32,24 +34,22 @@ from stackd.template.masking import HIDDEN
 from stackd.validation.preview import Changes
 from stackd.validation.preview_nested import Level
 
-SIGNAL_KEY_PATTERN = r"rsw1\.[\w=-]+"
-
 
 async def mask_credentials(service: Service, call: ApiRequest, value: Any) -> Any:
-    """Mask signal URLs and bucket access keys if the caller may not send signals."""
+    """Mask signal URLs, access keys and queue signatures if the caller may not send signals."""
     project_id, resources = call.identity.project_id, stacks.RESOURCES
     if call.is_allowed("resource:signal", {"project_id": project_id}):
         return value
     project_stacks = sa.select(stacks.TABLE.c.id).where(stacks.TABLE.c.project_id == project_id)
     is_access_key = (
-        resources.c.resolved_type == ACCESS_KEY,
+        resources.c.resolved_type.in_((ACCESS_KEY, SIGNED_URL)),
         resources.c.stack_id.in_(project_stacks),
     )
     async with service.database.read() as db:
         key_data = await rows.fetch_values(db, sa.select(resources.c.data).where(*is_access_key))
     keys = (re.escape(data["key"]) for data in key_data if data.get("key"))
     return await service.offload(
-        masking.masked, value, re.compile("|".join((SIGNAL_KEY_PATTERN, *keys)))
+        masking.masked, value, re.compile("|".join((SECRET_PATTERN, *keys)))
     )
 
 

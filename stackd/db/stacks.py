@@ -21,6 +21,7 @@ from stackd.tables import deployment, event, job, resource, stack
 from stackd.tables.deployment import DeploymentRow
 from stackd.tables.documents import StoredDefinition
 from stackd.tables.event import EventRow
+from stackd.tables.job import JobParameters
 from stackd.tables.resource import ResourceRow
 from stackd.tables.stack import StackRef, StackRow, StackSummary
 from stackd.template import masking
@@ -61,6 +62,8 @@ PORTS_RELEASED = "released"  # The resource has detached its ports for a replace
 UPDATE_REJECTED = "rejected"  # [revision, reason] of an update that was rejected before it began.
 
 NO_DEADLINE_S = 10 * 365 * 86_400
+POST_EVENTS, POST_METADATA = "stack.post_events", "stack.post_metadata"  # See `stackd.queue_jobs`.
+POST_DEADLINE_S = 86_400
 DEPTH_MAX = 5
 STACKS_MAX = 512  # Per project, excluding nested stacks.
 EVENTS_MAX = 1000  # Per stack.
@@ -219,6 +222,40 @@ async def enqueue(db: Connection, service: Service, row: StackRow, *, force: boo
     await wake_worker(db, service, row["root_id"])
 
 
+async def add_job(
+    db: Connection,
+    service: Service,
+    row: StackRow,
+    kind: str,
+    subject_id: str,
+    parameters: JobParameters | None = None,
+) -> None:
+    """Add a job that posts to a queue for a stack, and wake the worker."""
+    requester = Requester(row["project_id"], row["user_id"], current_request_id())
+    job_id, now_us = service.new_id(), service.now_us()
+    await JOBS.add(
+        db, Job(job_id, kind, subject_id, requester, now_us, POST_DEADLINE_S, parameters=parameters)
+    )
+    after_commit(db, "stack", service.wake)
+
+
+async def post_server_metadata(
+    db: Connection, service: Service, project_id: str, server_id: str
+) -> None:
+    """Ensure that a job posts a server's metadata, if the server uses `ZAQAR_MESSAGE`."""
+    for row in await rows.filter_in(db, RESOURCES, "physical_id", [server_id]):
+        if row["properties"].get("software_config_transport") == "ZAQAR_MESSAGE":
+            stack_row = await get(db, row["stack_id"])
+            is_pending = await JOBS.has(db, row["id"], POST_METADATA)
+            if stack_row["project_id"] == project_id and not is_pending:
+                await add_job(db, service, stack_row, POST_METADATA, row["id"])
+
+
+def event_sinks(row: StackRow) -> list[JsonObject]:
+    """Return the `event_sinks` of a stack's environment."""
+    return row["definition"].get("environment", {}).get("event_sinks", [])
+
+
 def start_columns(service: Service, row: StackRow, action: str) -> Partial[StackRow]:
     """Return the column changes that start an action on a stack."""
     return {
@@ -341,6 +378,9 @@ async def record_event(
         "created_us": service.now_us(),
     }
     await rows.insert(db, EVENTS, event_row)
+    if event_sinks(stack_row) and not await JOBS.has(db, stack_row["id"], POST_EVENTS):
+        cursor: JobParameters = {"after_event": number - 1}
+        await add_job(db, service, stack_row, POST_EVENTS, stack_row["id"], cursor)
     if number % 100 == 0:
         await rows.delete(
             db, EVENTS, EVENTS.c.stack_id == stack_row["id"], EVENTS.c.number <= number - EVENTS_MAX

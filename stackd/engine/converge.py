@@ -285,14 +285,15 @@ class ConvergePass(ReconcilePass):
                 return
             if not await resource_type.check_create_complete(context):
                 return
-            attributes = await resource_type.get_attributes(context)
-            reference = resource_type.reference({**row, "attributes": attributes})
+            result: Partial[ResourceRow] = {"status": COMPLETE, "physical_id": context.id}
+            result["attributes"] = await resource_type.get_attributes(context)
+            reference = resource_type.reference({**row, **result})
             hook = f"post-{row['action'].lower()}"
             data = {} if reference is None else {"reference": reference}
             if is_hooked := has_hook(self.stack, row["name"], hook):
                 data |= {"hook": [hook, self.stack["revision"]], "cleared": None}
             async with self.transaction() as db:
-                await self._record(db, row, status=COMPLETE, attributes=attributes, extra_data=data)
+                await self._record(db, row, extra_data=data, **result)
                 if is_hooked:
                     await stacks.record_event(
                         db, self.service, self.stack, {**row, "reason": pause_reason(hook)}

@@ -4,14 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any, ClassVar
+from urllib.parse import urlencode
 
 from stackd.db.stacks import RESUME, SUSPEND
 from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType, not_implemented
+from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType
 from stackd.resources.rest_resource import RestResource, service_attributes
 
 COMPARISONS = ("le", "ge", "eq", "lt", "gt", "ne")
 URLS = Property("list", change=IN_PLACE, description="URLs that are notified of the alarm state")
+QUEUES = Property("list", change=IN_PLACE, description="Zaqar queues that are notified")
+# Each list of queues extends a list of actions.
+QUEUE_PROPERTIES = {
+    f"{state}_queues": f"{state}_actions" for state in ("alarm", "ok", "insufficient_data")
+}
 COMMON_PROPERTIES = {
     "alarm_actions": URLS,
     "ok_actions": URLS,
@@ -21,7 +27,7 @@ COMMON_PROPERTIES = {
     "enabled": Property("boolean", default=True, change=IN_PLACE),
     "time_constraints": Property("list", default=[], change=IN_PLACE),
     "severity": Property(default="low", change=IN_PLACE, allowed=("low", "moderate", "critical")),
-    **not_implemented("alarm_queues", "ok_queues", "insufficient_data_queues"),
+    **dict.fromkeys(QUEUE_PROPERTIES, QUEUES),
 }
 COMPARISON_PROPERTIES = {
     "comparison_operator": Property(change=IN_PLACE, allowed=COMPARISONS),
@@ -34,6 +40,10 @@ METRIC_PROPERTIES = {
     "aggregation_method": Property(change=IN_PLACE),
 }
 REQUIRED = Property(required=True, change=IN_PLACE)
+
+
+def _queue_action(queue: str) -> str:
+    return f"trust+zaqar://?{urlencode({'queue_name': queue})}"
 
 
 class Alarm(RestResource):
@@ -56,6 +66,9 @@ class Alarm(RestResource):
         common = {
             name: properties[name] for name in COMMON_PROPERTIES if properties.get(name) is not None
         }
+        for name, actions in QUEUE_PROPERTIES.items():
+            if queues := common.pop(name, None):
+                common[actions] = [*common.get(actions, ()), *map(_queue_action, queues)]
         rule = self.build_rule(properties)
         return {
             **common,
@@ -78,6 +91,10 @@ class Alarm(RestResource):
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Return the current values of the properties that the template sets."""
         live = self._as_properties(await self.show(context))
+        for name, actions in QUEUE_PROPERTIES.items():
+            queues = {_queue_action(queue): queue for queue in context.properties.get(name) or ()}
+            live[name] = [queues[url] for url in live[actions] if url in queues]
+            live[actions] = [url for url in live[actions] if url not in queues]
         return {
             name: live[name] for name in self.properties if context.properties.get(name) is not None
         }

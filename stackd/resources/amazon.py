@@ -6,6 +6,7 @@ Guide, "AWS resource and property types reference".
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import Any, ClassVar
 
@@ -53,6 +54,21 @@ def validate_map(value: Any, allowed_keys: Iterable[str], location: str) -> Mapp
             text = f"{name} is not supported{did_you_mean(str(name), tuple(allowed_keys))}"
             raise TemplateFault(text, location, kind="NotSupported")
     return value
+
+
+async def with_account_number(context: ResourceContext, text: str) -> str:
+    """Replace the value of `AWS::AccountId` in ARNs, queue URLs and JSON strings.
+
+    `AWS::AccountId` is the project ID, but SQS and SNS use the project's account number.
+    """
+    project_id = context.stack["project_id"]
+    if project_id not in text:
+        return text
+    account = await context.service.messaging.account_of(project_id)
+    pattern = rf'(?<=:){project_id}(?=:)|(?<="){project_id}(?=")'
+    if not text.startswith(("{", "<")) and " " not in text:
+        pattern += rf"|(?<=/){project_id}(?=/[^/]+$)"
+    return re.sub(pattern, account, text)
 
 
 async def find_stack_resource(

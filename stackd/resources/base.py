@@ -118,13 +118,15 @@ class ResourceContext:
         self.properties = properties
         # Type-specific state, stored in the resource's row.
         self.data: dict[str, Any] = dict(row["data"])
+        # `check_create_complete` sets this if the physical ID was not yet known in `create`.
+        self.assigned_id: str | None = None
         self._request_count = 0
         self._resolved_ids: dict[tuple[str, str, bool], str] = {}
 
     @property
     def id(self) -> str:
         """Physical ID of the resource."""
-        return str(self.row["physical_id"])
+        return self.assigned_id or str(self.row["physical_id"])
 
     def generated_name(self) -> str:
         """Return the generated name to use if the template gives none."""

@@ -16,7 +16,8 @@ from core.http.client import Reply
 from stackd.containers import account_of, path_of
 from stackd.db.stacks import ADOPT, CHECK
 from stackd.fault import TemplateFault
-from stackd.resources.amazon import Translated, validate_map
+from stackd.resources import bucket_notifications
+from stackd.resources.amazon import Translated, validate_map, with_account_number
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -25,6 +26,7 @@ from stackd.resources.base import (
     ResourceType,
     not_implemented,
 )
+from stackd.resources.queue_resource import record_dropped
 from stackd.template.hot import section
 from stackd.template.resolver import UNKNOWN
 
@@ -221,6 +223,7 @@ class Bucket(Translated):
         "BucketName": Property(change=REPLACE),
         "AccessControl": Property(allowed=("Private",), change=IN_PLACE),
         **{name: Property("map", change=IN_PLACE) for name in DEFAULT_SETTINGS},
+        bucket_notifications.NAME: bucket_notifications.SCHEMA,
     }
     attributes: ClassVar = {
         "Arn": "The ARN of the bucket.",
@@ -245,6 +248,23 @@ class Bucket(Translated):
             )
             raise TemplateFault(text, "BucketName")
         return {"name": bucket}
+
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
+        """Also record whether `check_create_complete` must remove the notifications."""
+        await super().update(context, changed)
+        record_dropped(context, "settings", lambda values: filter(values.get, values))
+
+    async def check_create_complete(self, context: ResourceContext) -> bool:
+        """Create or update the bucket, and then its notification configuration."""
+        if not await super().check_create_complete(context):
+            return False
+        configuration = context.properties.get(bucket_notifications.NAME)
+        if configuration or bucket_notifications.NAME in context.data.get("dropped_settings", ()):
+            document = bucket_notifications.to_xml(configuration or {})
+            await context.service.containers.put_notification(
+                context.stack, context.id, await with_account_number(context, document)
+            )
+        return True
 
     def map_attributes(
         self, context: ResourceContext, native_attributes: Mapping[str, Any]

@@ -17,9 +17,11 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
 from stackd.db import software_configs, software_deployments, stacks
+from stackd.resources import zaqar_transport
 from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
 from stackd.resources.nested import ResourceGroup
-from stackd.resources.wait_conditions import Handle
+from stackd.resources.wait_conditions import Handle, uses_zaqar
+from stackd.resources.zaqar_transport import ZAQAR_SIGNAL
 from stackd.tables.config import ConfigRow
 from stackd.tables.deployment import DeploymentRow
 from stackd.template.definition import MORE_ATTRIBUTES_LATER
@@ -46,8 +48,7 @@ class Deployment(Handle):
         "name": Property(change=IN_PLACE),
         "signal_transport": Property(
             default=TRANSPORTS[0],
-            allowed=TRANSPORTS,
-            unsupported_values=("ZAQAR_SIGNAL",),
+            allowed=(*TRANSPORTS, ZAQAR_SIGNAL),
             change=REPLACE,
         ),
     }
@@ -117,6 +118,11 @@ class Deployment(Handle):
                 await rows.delete(
                     db, software_configs.TABLE, software_configs.TABLE.c.id == existing["config_id"]
                 )
+            await self._notify_server(db, context)
+
+    async def _notify_server(self, db: Connection, context: ResourceContext) -> None:
+        project_id, server_id = context.stack["project_id"], context.properties["server"]
+        await stacks.post_server_metadata(db, context.service, project_id, server_id)
 
     async def _source_config(self, db: Connection, context: ResourceContext) -> ConfigRow:
         """Return the referenced software config, or an empty one if none is set."""
@@ -138,7 +144,10 @@ class Deployment(Handle):
             "deploy_resource_name": context.row["name"],
             "deploy_signal_transport": properties["signal_transport"],
         }
-        if properties["signal_transport"] != NO_SIGNAL:
+        if uses_zaqar(context):
+            credentials = zaqar_transport.credentials(context)
+            values |= {f"deploy_{name}": value for name, value in credentials.items()}
+        elif properties["signal_transport"] != NO_SIGNAL:
             values |= {"deploy_signal_id": self.url(context), "deploy_signal_verb": "POST"}
         return [{"name": name, "type": "String", "value": value} for name, value in values.items()]
 
@@ -160,6 +169,10 @@ class Deployment(Handle):
             Refused: The agent reported a failure, whose reason is in the message.
         """
         row = await self._load_deployment(context)
+        if uses_zaqar(context) and row is not None and row["status"] == "IN_PROGRESS":
+            await zaqar_transport.open_transport(context)
+            await zaqar_transport.receive_signals(context, self)
+            row = await self._load_deployment(context)
         if row is None or (
             row["action"] in stacks.STACK_ACTIONS and row["action"] != context.row["action"]
         ):
@@ -214,7 +227,7 @@ class Deployment(Handle):
         """Delete the deployment once the agent has finished or the server is gone."""
         row = await self._load_deployment(context)
         if row is None:
-            return True
+            return await super().is_deleted(context)
         awaits_agent = row["action"] == stacks.DELETE and await self._server_exists(context)
         if awaits_agent and not await self.check_create_complete(context):
             return False
@@ -225,7 +238,8 @@ class Deployment(Handle):
             await rows.delete(
                 db, software_configs.TABLE, software_configs.TABLE.c.id == row["config_id"]
             )
-        return True
+            await self._notify_server(db, context)
+        return await super().is_deleted(context)
 
     async def _server_exists(self, context: ResourceContext) -> bool:
         try:

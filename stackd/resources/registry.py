@@ -11,6 +11,7 @@ from stackd.fault import TemplateFault
 from stackd.resources import (
     alarm,
     amazon_compute,
+    amazon_messaging,
     amazon_network,
     amazon_scaling,
     amazon_stack,
@@ -32,6 +33,7 @@ from stackd.resources import (
     update_policy,
     volume,
     wait_conditions,
+    zaqar,
 )
 from stackd.resources.base import (
     IN_PLACE,
@@ -54,6 +56,7 @@ from stackd.template.resolver import OMITTED, UNKNOWN, has_unknown
 RESOURCE_TYPES: Mapping[str, ResourceType] = {
     **alarm.RESOURCE_TYPES,
     **amazon_compute.RESOURCE_TYPES,
+    **amazon_messaging.RESOURCE_TYPES,
     **amazon_network.RESOURCE_TYPES,
     **amazon_scaling.RESOURCE_TYPES,
     **amazon_stack.RESOURCE_TYPES,
@@ -72,6 +75,7 @@ RESOURCE_TYPES: Mapping[str, ResourceType] = {
     **server.RESOURCE_TYPES,
     **volume.RESOURCE_TYPES,
     **wait_conditions.RESOURCE_TYPES,
+    **zaqar.RESOURCE_TYPES,
 }
 
 

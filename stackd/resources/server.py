@@ -13,10 +13,10 @@ from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from stackd.db import software_deployments
+from stackd.db import software_deployments, stacks
 from stackd.db.stacks import CHECK, CREATE, FAILED, RESUME, SNAPSHOT, SUSPEND
 from stackd.fault import TemplateFault
-from stackd.resources import wait_conditions
+from stackd.resources import wait_conditions, zaqar_transport
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -64,6 +64,13 @@ from stackd.template.resolver import UNKNOWN
 STATUS_AFTER_ACTION = {SUSPEND: "SUSPENDED", RESUME: "ACTIVE"}  # Server status after each action.
 
 
+def _uses_zaqar(context: ResourceContext) -> bool:
+    is_zaqar: bool = (
+        context.properties["software_config_transport"] == zaqar_transport.ZAQAR_MESSAGE
+    )
+    return is_zaqar and context.properties["user_data_format"] == SOFTWARE_CONFIG
+
+
 class Server(RestResource):
     """OS::Nova::Server."""
 
@@ -97,9 +104,8 @@ class Server(RestResource):
         ),
         "software_config_transport": Property(
             default=TRANSPORTS[0],
-            allowed=TRANSPORTS,
+            allowed=(*TRANSPORTS, zaqar_transport.ZAQAR_MESSAGE),
             change=IN_PLACE,
-            unsupported_values=("ZAQAR_MESSAGE",),
         ),
         "metadata": Property("map", change=IN_PLACE),
         "availability_zone": Property(change=REPLACE),
@@ -252,7 +258,17 @@ class Server(RestResource):
         server_id = await launch(context, request)
         if properties["tags"]:
             await self._set_tags(context, server_id, properties["tags"])
+        await self._post_metadata(context)
         return server_id
+
+    async def _post_metadata(self, context: ResourceContext) -> None:
+        """Add a job that posts the metadata to the server's queue, if the server has one."""
+        if _uses_zaqar(context):
+            context.service.messaging.require_enabled()
+            context.data["has_queue"] = True
+            async with context.service.database.write() as db:
+                job = stacks.POST_METADATA, context.row["id"]
+                await stacks.add_job(db, context.service, context.stack, *job)
 
     async def _encoded_user_data(self, context: ResourceContext) -> str:
         """Return the user data in its configured format, encoded as base64."""
@@ -280,6 +296,8 @@ class Server(RestResource):
         if not await super().is_deleted(context):
             return False
         await delete_implicit_ports(context)
+        if context.data.get("has_queue"):
+            await zaqar_transport.close_transport(context)
         return True
 
     async def _user_data(self, context: ResourceContext, value: str) -> str:
@@ -352,6 +370,8 @@ class Server(RestResource):
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the name, metadata, tags, interfaces, image and flavor."""
+        if "software_config_transport" in changed:
+            await self._post_metadata(context)
         if changed.get("name"):
             await super().update(context, {"name": changed["name"]})
         # Metadata cannot change while another operation is running.
@@ -394,8 +414,14 @@ class Server(RestResource):
         deployment_rows = await rows.fetch_all(
             db, sa.select(table).where(*conditions).order_by(table.c.created_us)
         )
+        transport = (
+            {"os-collect-config": {"zaqar": zaqar_transport.credentials(context)}}
+            if _uses_zaqar(context) and "secret" in context.data
+            else {}
+        )
         return {
             **context.row["metadata"],
+            **transport,
             "deployments": await software_deployments.agent_configs(db, deployment_rows),
         }
 

@@ -30,7 +30,6 @@ _TYPES_BY_SERVICE = {
         "L7Rule Listener LoadBalancer Pool PoolMember Quota"
     ),
     "Trove": "Cluster Instance",
-    "Zaqar": "MistralTrigger Queue SignedQueueURL Subscription",
     "Zun": "Container",
 }
 # Types that need no other service in Heat. Most are retired and create nothing there.
@@ -57,6 +56,7 @@ _STANDALONE_TYPES = {
     ),
     "OS::Senlin": "Cluster Node Policy Profile Receiver",
     "OS::Vitrage": "Template",
+    "OS::Zaqar": "MistralTrigger",
 }
 SERVICES = {
     f"OS::{service}::{noun}": service.lower()

@@ -18,15 +18,19 @@ from core.errors import NotFound, Refused
 from core.json_types import JsonObject
 from core.sql import rows
 from stackd.db import stacks
+from stackd.resources import zaqar_transport
 from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
+from stackd.resources.zaqar_transport import ZAQAR_SIGNAL
 from stackd.tables.resource import ResourceRow
 
 SIGNAL_URL = "http://169.254.169.254/signal"
 PREFIX = "rsw1."  # Lets log redaction recognise the secret (core/observability/redaction.py).
+SECRET_PATTERN = r"rsw1\.[\w=-]+"  # noqa: S105
 SECRET_BYTES = 24
 SUCCESS, FAILURE = "SUCCESS", "FAILURE"
 # All are accepted, and all use the signal URL.
 TRANSPORTS = ("TOKEN_SIGNAL", "CFN_SIGNAL", "TEMP_URL_SIGNAL", "HEAT_SIGNAL", "NO_SIGNAL")
+HANDLE = "OS::Heat::WaitConditionHandle"
 SIGNALS_MAX = 1000
 DATA_CHARS_MAX = 64 * 1024
 
@@ -42,14 +46,18 @@ def url(context: ResourceContext) -> str:
     return f"{SIGNAL_URL}/{context.row['id']}/{context.data['secret']}"
 
 
+def uses_zaqar(context: ResourceContext) -> bool:
+    """Return True if a handle or deployment receives its signals through a Zaqar queue."""
+    return context.properties.get("signal_transport") == ZAQAR_SIGNAL
+
+
 class Handle(ResourceType):
     """OS::Heat::WaitConditionHandle."""
 
     properties: ClassVar = {
         "signal_transport": Property(
             default=TRANSPORTS[0],
-            allowed=TRANSPORTS,
-            unsupported_values=("ZAQAR_SIGNAL",),
+            allowed=(*TRANSPORTS, ZAQAR_SIGNAL),
             change=REPLACE,
         )
     }
@@ -57,7 +65,7 @@ class Handle(ResourceType):
         "endpoint": "the URL that receives signals",
         "token": "empty, because the URL includes the credentials",
         "curl_cli": "a curl command that sends a signal; append the data",
-        "signal": "the signal URL, as `alarm_url`",
+        "signal": "the signal URL as `alarm_url`, or the JSON text of the credentials for Zaqar",
     }
 
     async def create(self, context: ResourceContext) -> str:
@@ -69,12 +77,27 @@ class Handle(ResourceType):
         """Create a new handle, because a signal URL is tied to one resource."""
         return await self.create(context)
 
+    async def check_create_complete(self, context: ResourceContext) -> bool:
+        """Create the queue and the user, if the handle uses `ZAQAR_SIGNAL`."""
+        if uses_zaqar(context):
+            await zaqar_transport.open_transport(context)
+        return True
+
+    async def is_deleted(self, context: ResourceContext) -> bool:
+        """Delete the queue and the user, if the handle uses `ZAQAR_SIGNAL`."""
+        if uses_zaqar(context):
+            await zaqar_transport.close_transport(context)
+        return True
+
     def url(self, context: ResourceContext) -> str:
         """Return the signal URL."""
         return url(context)
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
-        """Return the signal URL and a curl command that calls it."""
+        """Return the signal URL and a curl command that calls it, or the Zaqar credentials."""
+        if uses_zaqar(context):
+            signal = msgspec.json.encode(zaqar_transport.credentials(context)).decode()
+            return {"endpoint": None, "token": None, "curl_cli": None, "signal": signal}
         headers = "-H 'Content-Type: application/json' -H 'Accept: application/json'"
         url = self.url(context)
         attributes = {"endpoint": url, "token": "", "curl_cli": f"curl -i -X POST {headers} {url}"}
@@ -163,7 +186,7 @@ class Condition(ResourceType):
     }
     attributes: ClassVar = {"data": "the signal data as JSON, by signal ID"}
 
-    async def _signals(self, context: ResourceContext) -> dict[str, JsonObject]:
+    async def _handle(self, context: ResourceContext) -> ResourceContext:
         handle = str(context.properties[self.property_names[0]])
         name = handle.split("/")[4] if "/" in handle else handle
         async with context.service.database.read() as db:
@@ -171,7 +194,14 @@ class Condition(ResourceType):
             stack = None if row is None else await rows.by_id(db, stacks.TABLE, row["stack_id"])
         if row is None or stack is None or stack["project_id"] != context.stack["project_id"]:
             raise NotFound("NotFound", f"there is no wait condition handle {name[:80]}")
-        return dict(row["data"].get("signals") or {})
+        return ResourceContext(context.service, stack, row, row["properties"])
+
+    async def _signals(self, context: ResourceContext) -> dict[str, JsonObject]:
+        handle = await self._handle(context)
+        is_waiting = context.row["status"] == stacks.IN_PROGRESS
+        if is_waiting and uses_zaqar(handle) and handle.row["resolved_type"] == HANDLE:
+            await zaqar_transport.receive_signals(handle, Handle())
+        return dict(handle.data.get("signals") or {})
 
     async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True once `count` success signals have arrived.
@@ -223,7 +253,7 @@ def secret_matches(row: ResourceRow, secret: str) -> bool:
 
 
 RESOURCE_TYPES: dict[str, ResourceType] = {
-    "OS::Heat::WaitConditionHandle": Handle(),
+    HANDLE: Handle(),
     "OS::Heat::UpdateWaitConditionHandle": UpdateHandle(),
     "OS::Heat::WaitCondition": Condition(),
     "OS::Heat::SwiftSignalHandle": SwiftHandle(),

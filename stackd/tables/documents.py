@@ -15,6 +15,7 @@ class StoredEnvironment(TypedDict, total=False):
     parameter_defaults: JsonObject
     resource_registry: JsonObject
     encrypted_param_names: list[str]
+    event_sinks: list[JsonObject]
 
 
 class RestoreOrder(TypedDict, total=False):

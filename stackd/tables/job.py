@@ -2,7 +2,16 @@
 
 from __future__ import annotations
 
-from core.jobs.queue import NoParameters, job_table
+from typing import TypedDict
+
+from core.jobs.queue import job_table
 from stackd.tables.metadata import metadata
 
-job = job_table("stack_job", metadata, NoParameters)
+
+class JobParameters(TypedDict, total=False):
+    """The parameters of orchestration jobs."""
+
+    after_event: int  # The number of the last event that the event sinks do not need.
+
+
+job = job_table("stack_job", metadata, JobParameters)

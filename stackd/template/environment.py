@@ -7,6 +7,7 @@ under `resources` apply to individual resources.
 from __future__ import annotations
 
 import fnmatch
+import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -22,6 +23,9 @@ SECTIONS = frozenset(
 )
 REGISTRY_MAX = 1000  # Maximum entries, with the same limit again for per-resource entries.
 MAPPING_CHAIN_MAX = 10  # Maximum length of a chain of type mappings.
+EVENT_SINKS_MAX = 10
+QUEUE_NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")  # Zaqar's rule.
+MESSAGE_TTL_S = range(60, 14 * 86_400 + 1)
 HOOKS = ("pre-create", "pre-update", "pre-delete", "post-create", "post-update", "post-delete")
 # Per-resource settings and their allowed values.
 RESOURCE_SETTINGS = {"hooks": HOOKS, "restricted_actions": ("update", "replace")}
@@ -39,6 +43,7 @@ class Environment(msgspec.Struct, frozen=True):
     parameter_defaults: dict[str, Any] = {}
     resource_registry: dict[str, Any] = {}
     encrypted_param_names: list[str] = []
+    event_sinks: list[dict[str, Any]] = []  # Nested stacks do not inherit them.
 
     def _by_resource(self) -> dict[str, Any]:
         return section(self.resource_registry.get("resources"), "resource_registry.resources")
@@ -212,6 +217,30 @@ def _strategies(environment: Mapping[str, Any]) -> dict[str, Any]:
     return strategies
 
 
+def _with_event_sinks(sinks: list[dict[str, Any]], added: Any) -> list[dict[str, Any]]:
+    """Return `sinks` extended by the new sinks of one environment. Raises TemplateFault."""
+    location, sinks = "environment.event_sinks", list(sinks)
+    if not isinstance(added, list):
+        raise TemplateFault("expected a list", location, "InvalidEnvironment")
+    for entry in added:
+        sink = section(entry, location)
+        if sink.get("type") != "zaqar-queue" or not sink.keys() <= {"type", "target", "ttl"}:
+            text = "expected the type zaqar-queue, a target and an optional ttl"
+        elif not isinstance(sink.get("target"), str) or not QUEUE_NAME.fullmatch(sink["target"]):
+            text = "the target must be the name of a queue"
+        elif not isinstance(ttl_s := sink.get("ttl", 60), int) or ttl_s not in MESSAGE_TTL_S:
+            text = f"the ttl must be {MESSAGE_TTL_S[0]} to {MESSAGE_TTL_S[-1]} seconds"
+        elif sink in sinks:  # Clients repeat the environment files in the inline environment.
+            continue
+        elif len(sinks) == EVENT_SINKS_MAX:
+            text = f"more than {EVENT_SINKS_MAX} entries are not allowed"
+        else:
+            sinks.append(sink)
+            continue
+        raise TemplateFault(text, location, "InvalidEnvironment")
+    return sinks
+
+
 def merge_environments(
     inline: Any,
     names: Sequence[str],
@@ -248,8 +277,8 @@ def merge_environments(
             if not value or name == STRATEGIES:
                 continue
             if name == "event_sinks":
-                raise TemplateFault(f"{name} are not supported", "environment")
-            if name == "encrypted_param_names":
+                sections[name] = _with_event_sinks(sections.get(name, []), value)
+            elif name == "encrypted_param_names":
                 if not isinstance(value, str | list | dict) or not all(
                     isinstance(item, str) for item in value
                 ):

@@ -6,6 +6,7 @@ The results are in docs/reference/conformance-orchestration.md.
 from __future__ import annotations
 
 import json
+import os
 import sys
 from collections import Counter
 from collections.abc import Iterator
@@ -25,6 +26,7 @@ EXCLUDED_TEST = "test_deployments_metadata"
 KNOWN_FAILURES = {  # Known failures, as documented.
     f"{SUITE}.test_external_ref.ExternalReferencesTest.test_update_with_external_ref"
 }
+ZAQAR_TESTS = "Zaqar"  # Part of the class names of the three tests.
 
 
 @pytest.fixture
@@ -37,8 +39,16 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     running.end()
 
 
-def test_heat_functional_suite_passes(cloud: RunningCloud, tools: Path, tmp_path: Path) -> None:
-    """Runs all tests that need only the services available here."""
+@pytest.fixture(autouse=True)
+def _agents_on_path(tools: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let the suite run `os-collect-config`, as a guest would."""
+    monkeypatch.setenv("PATH", f"{os.environ['PATH']}:{tools}")
+
+
+def run_suite(
+    cloud: RunningCloud, tools: Path, tmp_path: Path, regex: str
+) -> tuple[dict[str, str], str]:
+    """Run the matching tests, and return their results and the output."""
     workspace, env = tmp_path / "workspace", cloud.env
     names = ("private", "private-subnet", "public", "private")
     fields = ("fixed_network_name", "fixed_subnet_name", "floating_network_name", "network_for_ssh")
@@ -56,21 +66,34 @@ def test_heat_functional_suite_passes(cloud: RunningCloud, tools: Path, tmp_path
     heat |= dict.fromkeys(("user_domain_name", "project_domain_name"), "Default")
     heat |= {"auth_url": env["OS_AUTH_URL"], "region": env["OS_REGION_NAME"]}
     heat |= {"build_interval": 1, "build_timeout": 600, "convergence_engine_enabled": True}
-    results, output = tempest_run.run(
+    heat["heat_config_notify_script"] = Path(__file__).with_name("zaqar_notify.py")
+    return tempest_run.run(
         workspace,
         tempest_run.configuration(
             cloud,
             workspace,
             *tempest_run.SERVICES,
-            service_available={"heat": True, "aodh": False, "gnocchi": False, "zaqar": False},
+            service_available={"heat": True, "aodh": False, "gnocchi": False, "zaqar": True},
             heat_plugin=heat,
             heat_features_enabled={"stack_cancel": True},
         ),
-        f"{SUITE}(?!.*{EXCLUDED_TEST})",
+        regex,
         concurrency=2,
         timeout_s=3000,
         tools=tools,
     )
+
+
+def test_heat_zaqar_tests_pass(cloud: RunningCloud, tools: Path, tmp_path: Path) -> None:
+    """Covers event sinks, wait conditions and software deployments through Zaqar."""
+    results, output = run_suite(cloud, tools, tmp_path, f"{SUITE}.*{ZAQAR_TESTS}")
+    assert list(results.values()) == ["ok"] * 3, output[-20_000:]
+
+
+def test_heat_functional_suite_passes(cloud: RunningCloud, tools: Path, tmp_path: Path) -> None:
+    """Runs all other tests that need only the services available here."""
+    regex = f"{SUITE}(?!.*({EXCLUDED_TEST}|{ZAQAR_TESTS}))"
+    results, output = run_suite(cloud, tools, tmp_path, regex)
     counts = Counter(results.values())
     sys.stdout.write(f"heat: {dict(counts)}\n")
     failed = {name for name, result in results.items() if result == "FAILED"}

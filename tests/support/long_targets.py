@@ -145,7 +145,7 @@ TARGETS = {
     ),
     "clients-stacks": Target(
         "Heat's API suite and orchestration clients",
-        "api/test_orchestration.py api/test_stack_programs.py",
+        "api/test_orchestration.py api/test_stack_programs.py api/test_stack_queues.py",
     ),
     "console-browser": Target(
         "The console in Chromium: uploads, keyboard, accessibility",

@@ -17,6 +17,7 @@ from botocore.serialize import create_serializer
 from apid.iam.app import run_for_stack
 from apid.iam.rules import RULES as IAM_RULES
 from authd.service import Service as Authority
+from authd.stack_users import StackUsers
 from core.api.context import RequestContext
 from core.api.signed_query import signed_query_authenticator
 from core.auth.identity import Identity
@@ -32,12 +33,14 @@ from stackd.cloudformation.api import FORM_BYTES_MAX
 from stackd.containers import Containers
 from stackd.db import stacks
 from stackd.engine import converge
+from stackd.messaging import Messaging
 from stackd.migrations import SCHEMA
 from stackd.rules import RULES
 from stackd.service import Service
 from stackd.worker import create_worker
 from tests.support.compute_harness import PROJECTS, ComputeHarness
 from tests.support.identity_harness import Reply
+from tests.support.messaging_port import MessagingPort
 from tests.support.object_store import ObjectStore
 
 VERSION = "2018-08-31"
@@ -85,6 +88,16 @@ class OrchestrationHarness(ComputeHarness):
         policy = Policy(RULES, directory / "policy" / "orchestration.yaml")
         self.objects = ObjectStore(self.env)
         containers = Containers(self.objects, self.objects.token_for, "http://cloud.test:8080")
+        self.queues = MessagingPort(self.env)
+        self.stack_users = StackUsers(None)  # The `identity` fixture supplies the service.
+        messaging = Messaging(
+            self.queues,
+            self.queues.token_for,
+            self.queues.account_of,
+            self.stack_users,
+            "http://cloud.test:5000",
+            "http://cloud.test:5000/identity/v3",
+        )
         self.stackd = Service(
             self.env,
             self.database,
@@ -94,6 +107,7 @@ class OrchestrationHarness(ComputeHarness):
             self.roles_of,
             containers,
             self.iam,
+            messaging,
             # Test web servers run on localhost.
             allow=(ipaddress.ip_network("127.0.0.1/32"),),
         )
@@ -230,6 +244,7 @@ class OrchestrationHarness(ComputeHarness):
                 for resource_row in remaining
             ]
 
+        self.queues.reset()
         assert self.run(forget()) == []
 
     def show_stack(self, name: str = "one") -> dict[str, Any]:

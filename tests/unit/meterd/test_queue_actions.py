@@ -12,6 +12,7 @@ from queued.zaqar import metadata
 from queued.zaqar.signed_urls import Grant
 from tests.support.alarm_definitions import metric_alarm
 from tests.support.internal_queues import InternalQueues
+from tests.support.orchestration_harness import resource, template_of
 from tests.support.telemetry_harness import TelemetryHarness
 from tests.unit.meterd.test_notifications import HIGH, LOW, failed_actions
 
@@ -82,3 +83,14 @@ def test_invalid_actions_are_rejected(site, queues) -> None:
     }.items():
         reply = site.alarming("POST", "/v2/alarms", metric_alarm(alarm_actions=[url]))
         assert (reply.status, reason in str(reply.body)) == (400, True), url
+
+
+def test_alarm_queues_of_a_stack_become_actions_and_are_not_drift(site, queues) -> None:
+    hook = "https://example.com/hook"
+    alarm = resource("OS::Aodh::EventAlarm", alarm_actions=[hook], alarm_queues=["jobs"])
+    assert site.make(template_of(alarm=alarm))["stack_status"] == "CREATE_COMPLETE"
+    (created,) = site.alarming("GET", "/v2/alarms").body
+    assert created["alarm_actions"] == [hook, "trust+zaqar://?queue_name=jobs"]
+    site.change(template_of(alarm=alarm), converge=True)
+    assert site.resources()["alarm"]["resource_status"] == "CREATE_COMPLETE"
+    assert site.delete() == "DELETE_COMPLETE"

@@ -49,7 +49,7 @@ def identity(site: OrchestrationHarness, tmp_path: Path) -> OrchestrationHarness
             "federation_file": tmp_path / "federation.yaml",
         }
         identity_service = site.run(open_service(site.env, site.database, site.keyring, **files))
-        site.authority = identity_service
+        site.authority = site.stack_users._service = identity_service
         site.run(bootstrap(identity_service, plan))
         site.service.apps.add(create_app(identity_service, ADDRESS))
     return site

@@ -53,7 +53,9 @@ def completed_ids(site: OrchestrationHarness, stack: dict[str, Any]) -> dict[str
             r"rules[0].port_range_max: 70000 is out of range",
         ),
         (resource("OS::Heat::Value", value="x", type="number"), "not a number"),
-        (resource("OS::Heat::WaitConditionHandle", signal_transport="ZAQAR_SIGNAL"), "ZAQAR"),
+        (resource("AWS::SQS::Queue", KmsMasterKeyId="k"), "KmsMasterKeyId is not supported"),
+        (resource("AWS::SNS::Subscription", TopicArn="t", Protocol="sms", Endpoint="1"), "sms"),
+        (resource("OS::Zaqar::MistralTrigger"), "MistralTrigger) is not supported"),
         (
             resource("OS::Heat::SoftwareConfig", inputs=[{"name": "a", "replace_on_change": True}]),
             "replace_on_change is not supported",

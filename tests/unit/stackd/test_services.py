@@ -190,7 +190,6 @@ def test_unsupported_server_properties_are_rejected(site: OrchestrationHarness) 
         {"networks": [{"network": NETWORK, "allocate_network": "auto"}]},
         {"block_device_mapping_v2": [{"no_device": True}]},
         {"reservation_id": "r-1"},
-        {"software_config_transport": "ZAQAR_MESSAGE"},
     )
     for more in unsupported:
         template = template_of(server=server(**more))

@@ -34,6 +34,9 @@ REPLACING = {
     "AWS::AutoScaling::AutoScalingGroup": "",
     "AWS::CloudFormation::Stack": "",
     "AWS::S3::Bucket": "BucketName",
+    "AWS::SNS::Subscription": "Endpoint Protocol TopicArn",
+    "AWS::SNS::Topic": "FifoTopic TopicName",
+    "AWS::SQS::Queue": "FifoQueue QueueName",
     "OS::Cinder::Volume": "availability_zone image imageRef multiattach snapshot_id source_volid",
     "OS::Heat::ResourceGroup": "",
     "OS::Heat::Stack": "",
@@ -42,6 +45,8 @@ REPLACING = {
     "OS::Nova::Server": "availability_zone block_device_mapping block_device_mapping_v2 "
     "config_drive diskConfig key_name personality scheduler_hints security_groups user_data_format",
     "OS::Swift::Container": "name",
+    "OS::Zaqar::Queue": "name",
+    "OS::Zaqar::Subscription": "queue_name",
 }
 
 

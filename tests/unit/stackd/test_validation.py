@@ -56,7 +56,7 @@ def test_missing_service_error_can_be_ignored(
     "one",
     [
         resource("OS::Neutron::Pool", protocol="HTTP"),
-        resource("OS::Heat::WaitConditionHandle", signal_transport="ZAQAR_SIGNAL"),
+        resource("AWS::SNS::Topic", TracingConfig="Active"),
         resource("OS::Nova::Server", flavor="f", networks=[{"port": "p"}], security_groups=["g"]),
         resource("OS::Heat::Stack", context={"region_name": "far"}, template="{}"),
     ],
@@ -71,18 +71,18 @@ def test_valid_but_uncreatable_resource_gives_a_warning(
 
 def test_ignoring_errors_still_validates_everything_else(site: OrchestrationHarness) -> None:
     """This covers other resources, unknown types and nested templates."""
-    queue = resource("OS::Zaqar::Queue")
+    secret = resource("OS::Barbican::Secret")
     for wrong, message in (
         (heat_test_resource(valeu=1), "mean value"),
         (resource("OS::Zaqar::Q"), "found"),
     ):
         status, text = submit_template(
-            site, VALIDATE_IGNORING_ERRORS, template_using(queue, wrong=wrong)
+            site, VALIDATE_IGNORING_ERRORS, template_using(secret, wrong=wrong)
         )
         assert (status, message in text) == (400, True)
     outer, files = (
         template_of(a=resource("in.yaml")),
-        {"in.yaml": json.dumps(template_using(queue))},
+        {"in.yaml": json.dumps(template_using(secret))},
     )
     assert submit_template(site, "/validate?show_nested=1", outer, files=files)[0] == 400
     assert (

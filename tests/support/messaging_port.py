@@ -1,0 +1,70 @@
+"""The real Zaqar, SQS and SNS APIs on an in-memory store, for orchestration's queue resources."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from core.env import Env
+from core.http.client import Reply
+from core.http.message import Request
+from proxy.caller import Identity
+from queued.sns.api import SnsApi
+from queued.sqs.api import SqsApi
+from queued.zaqar.api import ZaqarApi
+from tests.support.queue_engine import QueueRing
+from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
+
+
+class MessagingPort:
+    """An in-process queue daemon with the `call` method of `core.http.client.Client`.
+
+    `after_call` receives each request after it has taken effect, and may raise to simulate a crash.
+    """
+
+    def __init__(self, env: Env) -> None:
+        root = RootCredentials("A" * 20, "S" * 40, "admin:admin", "key", "AUTH_admin", b"k" * 32)
+        self._env = env
+        self._authenticator = StaticAuthenticator(env, root)
+        self._apis: dict[str, Any] = {}
+        self.after_call: Callable[[object], None] = lambda _: None
+
+    def reset(self) -> None:
+        """Discard all queues and topics."""
+        if self._apis:
+            self._service.close()
+        self._apis = {}
+        self.after_call = lambda _: None
+
+    async def account_of(self, project_id: str) -> str:
+        """Return a project's account number, assigning one if needed."""
+        numbers = self._authenticator.numbers
+        return numbers.setdefault(f"AUTH_{project_id}", str(10**11 + len(numbers)))
+
+    async def token_for(self, project_id: str, user_id: str) -> str:
+        """Return a token for a member of a project."""
+        await self.account_of(project_id)
+        token = f"{project_id}/{user_id}"
+        self._authenticator.callers[token] = Identity(user_id, f"AUTH_{project_id}")
+        return token
+
+    async def call(
+        self, method: str, path: str, body: Any = None, *, headers: dict[str, str] | None = None
+    ) -> Reply:
+        """Send one request to the API that the first part of the path selects."""
+        if not self._apis:
+            self._service = QueueRing(self._env).daemon()
+            classes = {"/messaging": ZaqarApi, "/sqs": SqsApi, "/sns": SnsApi}
+            self._apis = {
+                prefix: api(self._service, self._authenticator, "RegionOne")
+                for prefix, api in classes.items()
+            }
+        path, _, query = path.partition("?")
+        headers = {"Host": "cloud.test:5000", **(headers or {})}
+        encoded = {name.lower().encode(): value.encode() for name, value in headers.items()}
+        request = Request(method, path, query, encoded)
+        request.context |= {"id": "req-1", "prefix": "/" + path.split("/")[1]}
+        response = await self._apis[request.context["prefix"]].handle(request, body or b"")
+        self.after_call((method, path, headers.get("X-Amz-Target"), body))
+        reply_headers = {name.lower(): value for name, value in response.headers}
+        return Reply(response.status, reply_headers, response.body)
