@@ -264,6 +264,15 @@ def test_every_page_is_accessible_and_responsive(page: Any, tmp_path: Path) -> N
     resource_hrefs = [page.locator("tbody a.name").first.get_attribute("href")]
     page.goto(f"{origin}/console/networks/map")
     resource_hrefs += [link.get_attribute("href") for link in page.locator("tbody a.name").all()]
+    page.goto(f"{origin}/console/queues")
+    page.get_by_label("Name", exact=True).fill("long-" * 12)
+    page.get_by_label("Dead-letter queue").select_option(label="Create a new one")
+    page.get_by_role("button", name="Create queue").click()
+    page.get_by_label("Body").fill("x" * 200)
+    page.get_by_role("button", name="Send message").click()
+    page.get_by_text("0 receives").wait_for()
+    queue = f"/console/queue/{'long-' * 12}"
+    resource_hrefs += [queue, f"{queue}/settings", f"{queue}-dead-letters"]
     bucket = bucket_url.removeprefix(origin)
     resource_hrefs += (f"{bucket}/{name}" for name in BUCKET_TABS)
     paths = (bucket, object_href, *resource_hrefs, *(f"/console/{name}" for name in PAGE_PATHS))
