@@ -225,7 +225,7 @@ TARGETS = {
     ),
     "queues": Target(
         "Queues: upstream test suites and real clients",
-        "api/test_sns.py api/test_zaqar.py",
+        "api/test_sns.py api/test_sqs_clients.py api/test_zaqar.py",
     ),
     "queues-faults": Target(
         "Queues: restarts, hang-ups and lost nodes",
