@@ -72,14 +72,14 @@ class Call(NamedTuple):
     directory: AccountDirectory
     region: str
 
-    def own(self, name: str) -> Target:
+    def local_queue(self, name: str) -> Target:
         """Return a queue of the caller's project."""
         return self._target(self.caller.project_id, self.caller.account, name)
 
     async def locate(self, account: str, name: str) -> Target:
         """Return a queue of the project with an account number, or raise QueueDoesNotExist."""
         if account == self.caller.account:
-            return self.own(name)
+            return self.local_queue(name)
         if not (project_id := await self.directory.project_of(account)):
             raise no_such_queue()
         return self._target(project_id, account, name)
@@ -93,9 +93,8 @@ class Call(NamedTuple):
         if match := _QUEUE_URL.fullmatch(url or path):
             return await self.locate(match[1], match[2])
         if url and _BARE_NAME.fullmatch(url):
-            return self.own(url)
-        text = f"The address {(url or path)[:1024]} is not valid for this endpoint."
-        raise QueryFault("InvalidAddress", text, 404)
+            return self.local_queue(url)
+        raise no_such_queue()
 
     def url_of(self, arn: Arn) -> str:
         """Return a queue's URL at the endpoint that the client used."""

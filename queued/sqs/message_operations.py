@@ -263,7 +263,7 @@ async def change_message_visibility_batch(call: Call) -> Result:
 
 
 async def receive_message(call: Call) -> Result:
-    """Receive up to ten messages, and wait for the first one if the request or queue says so."""
+    """Receive up to ten messages, with the wait time of the request or else of the queue."""
     parameters, target = call.parameters, await call.target()
     limit = parameters.integer("MaxNumberOfMessages", 1, BATCH_SIZE_MAX) or 1
     visibility_s = parameters.integer("VisibilityTimeout", 0, VISIBILITY_S_MAX)

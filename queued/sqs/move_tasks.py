@@ -93,7 +93,7 @@ async def cancel_message_move_task(call: Call) -> Result:
         name, task_id = base64.b64decode(handle, validate=True).decode().split("/")
     except ValueError:
         raise invalid_parameter("TaskHandle", handle, "The handle is malformed.") from None
-    source = call.own(name)
+    source = call.local_queue(name)
 
     def cancel(transaction: Transaction) -> int:
         source.check("CancelMessageMoveTask", queues.find(transaction, name))
@@ -142,7 +142,7 @@ def _own_queue(call: Call, parameter: str) -> Target:
     text = call.parameters.required(parameter)
     if (arn := parse_arn(text)) is None or arn.service != "sqs":
         raise invalid_parameter(parameter, text, "You must specify the ARN of a queue.")
-    target = call.own(arn.name)
+    target = call.local_queue(arn.name)
     if target.arn != arn:
         raise _not_found(parameter)
     return target

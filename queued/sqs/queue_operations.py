@@ -32,7 +32,7 @@ _FIFO_NAME = re.compile(r"[A-Za-z0-9_-]{1,75}\.fifo")
 async def create_queue(call: Call) -> Result:
     """Create a queue. An existing queue is returned unchanged if the given attributes match."""
     name = call.parameters.required("QueueName")
-    target = call.own(name)
+    target = call.local_queue(name)
     changes = await attributes.parse_changes(call.accounts, call.parameters.mapping("Attributes"))
     tags = merge_tags({}, call.parameters.mapping("tags"))
     fifo = changes.get("FifoQueue") == "true"
@@ -84,7 +84,7 @@ async def get_queue_url(call: Call) -> Result:
 
 async def list_queues(call: Call) -> Result:
     """List the queues of the caller's project."""
-    target, prefix = call.own(""), call.parameters.text("QueueNamePrefix") or ""
+    target, prefix = call.local_queue(""), call.parameters.text("QueueNamePrefix") or ""
     target.check("ListQueues")
     page = await _page(call, target, "QueueUrls", lambda t, after: queues.listing(t, prefix, after))
     return page if page["QueueUrls"] else {}

@@ -31,8 +31,8 @@ from tests.support.sqs_harness import (
     service_model,
 )
 
-OWN, OTHER = ACCOUNTS["own"], ACCOUNTS["other"]
-ARN = f"arn:aws:sqs:local:{OWN}:"
+OWNER, OTHER = ACCOUNTS["own"], ACCOUNTS["other"]
+ARN = f"arn:aws:sqs:local:{OWNER}:"
 INVALID, DENIED, ABSENT = "InvalidParameterValue", "AccessDenied", "NonExistentQueue"
 
 
@@ -80,7 +80,7 @@ def test_attribute_digest_follows_the_documented_encoding():
 @in_both_protocols
 async def test_queues_are_created_listed_tagged_and_deleted(site, sqs):
     url = (await sqs("CreateQueue", QueueName="a", tags={"team": "x"}))["QueueUrl"]
-    assert url == f"http://{HOST}/{OWN}/a" == await sqs.create("a", VisibilityTimeout="30")
+    assert url == f"http://{HOST}/{OWNER}/a" == await sqs.create("a", VisibilityTimeout="30")
     differing = {"QueueName": "a", "Attributes": {"DelaySeconds": "1"}}
     assert await sqs.error("CreateQueue", **differing) == "QueueAlreadyExists"
     for name in ("a.fifo", "~a", "a" * 81):
@@ -97,9 +97,9 @@ async def test_queues_are_created_listed_tagged_and_deleted(site, sqs):
         await sqs.error("TagQueue", QueueUrl=url, Tags={str(n): "" for n in range(49)}) == INVALID
     )
     assert await sqs("GetQueueUrl", QueueName="a") == {"QueueUrl": url}
-    await sqs("DeleteQueue", QueueUrl=f"https://elsewhere/sqs/{OWN}/a")
+    await sqs("DeleteQueue", QueueUrl=f"https://elsewhere/sqs/{OWNER}/a")
     assert await sqs.error("GetQueueUrl", QueueName="a") == ABSENT
-    assert await sqs.error("PurgeQueue", QueueUrl="http://x/y/z") == "InvalidAddress"
+    assert await sqs.error("PurgeQueue", QueueUrl="http://x/y/z") == ABSENT
 
 
 @in_both_protocols
@@ -323,7 +323,9 @@ async def test_another_project_needs_a_grant(site, sqs):
     url, stranger = await sqs.create("q"), site.client("other")
     for address in (url, url + "-missing"):
         assert await stranger.error("SendMessage", QueueUrl=address, MessageBody="x") == DENIED
-    assert await stranger.error("GetQueueUrl", QueueName="q", QueueOwnerAWSAccountId=OWN) == ABSENT
+    assert (
+        await stranger.error("GetQueueUrl", QueueName="q", QueueOwnerAWSAccountId=OWNER) == ABSENT
+    )
     grant = {"QueueUrl": url, "Label": "share", "AWSAccountIds": [OTHER], "Actions": ["*"]}
     await sqs("AddPermission", **grant)
     assert await sqs.error("AddPermission", **grant) == INVALID
@@ -338,7 +340,7 @@ async def test_another_project_needs_a_grant(site, sqs):
 
 @in_both_protocols
 async def test_roles_identity_policies_and_queue_policies_combine(site, sqs):
-    deny_bob = {"Effect": "Deny", "Principal": {"AWS": f"arn:aws:iam::{OWN}:user/bob"}}
+    deny_bob = {"Effect": "Deny", "Principal": {"AWS": f"arn:aws:iam::{OWNER}:user/bob"}}
     private = await sqs.create("private")
     public = await sqs.create("public", Policy=policy({"Principal": "*"}, deny_bob))
     scoped, reader = (scope_policy("own", None, may_write=True),), site.client(operator=False)
@@ -372,7 +374,7 @@ def test_service_delivers_to_another_project_only_with_a_matching_grant():
     assert not allowed("other", Effect="Deny")
     assert not allowed("own")
     assert allowed("own", Condition={"ArnLike": {"aws:SourceArn": "arn:aws:sns:*:*:news"}})
-    assert not allowed("own", Condition={"StringEquals": {"aws:SourceAccount": OWN}})
+    assert not allowed("own", Condition={"StringEquals": {"aws:SourceAccount": OWNER}})
     assert not allowed("own", Principal={"Service": "s3.amazonaws.com"})
 
 
