@@ -92,6 +92,8 @@ class QueueClient:
         link = self.link
         if not link.up and not await link.wait_up(min(timeout_s, self._connect_timeout_s)):
             raise NotSent
+        if link.congested:
+            await self._wait_for_room(timeout_s)
         frame = await self._round_trip(wire.CALL, wire.encode(head), body, timeout_s)
         reply, data = wire.decode_reply(frame.head), bytes(frame.body)
         while len(data) < reply.size:
@@ -101,6 +103,14 @@ class QueueClient:
                 raise _unknown_outcome() from None
             data += rest.body
         return reply, data
+
+    async def _wait_for_room(self, timeout_s: float) -> None:
+        """Wait for earlier bodies to be sent. A clogged link would drop calls and cancellations."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self.link.writable()
+        except TimeoutError:
+            raise NotSent from None
 
     async def _round_trip(
         self, operation: int, head: bytes, body: bytes, timeout_s: float

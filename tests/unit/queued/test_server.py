@@ -110,6 +110,14 @@ async def test_request_reaches_the_owner_and_headers_cannot_prevent_that(owner, 
 
 
 @on_cluster
+async def test_burst_of_large_requests_does_not_clog_the_link(owner, other):
+    await other.request()
+    body = bytes(2**20)
+    responses = await asyncio.gather(*(other.request(body=body) for _ in range(40)))
+    assert {dict(response.headers)["Node"] for response in responses} == {owner.name}
+
+
+@on_cluster
 async def test_forwarded_call_is_not_forwarded_again(_owner, other):
     head = msgspec.structs.replace(wire.CallHead(wire.SQS, "POST", "/"), is_forwarded=True)
     reply, _ = await other.client.exchange(head, b"")
