@@ -66,9 +66,21 @@ class ArchivingStore:
     `propagation_s` is the number of seconds for which other processes may use stale container
     attributes. A request that sets an archive, default encryption or notification rules waits that
     long before it returns.
+
+    Each repetition of a deletion that restores a version destroys another version. `before_restore`
+    is therefore called first with each name that may change, and raises if the change would fail
+    after taking effect.
     """
 
-    def __init__(self, store: Store, env: Env, *, propagation_s: float = 0.0) -> None:
+    def __init__(
+        self,
+        store: Store,
+        env: Env,
+        *,
+        propagation_s: float = 0.0,
+        before_restore: Callable[[ObjectName], Awaitable[None]] | None = None,
+    ) -> None:
+        self._before_restore = before_restore
         self._store = store
         self._env = env
         self._propagation_s = propagation_s
@@ -315,6 +327,9 @@ class ArchivingStore:
         replacement = _ReplacementCheck(check)
         replacement.expect(current)
         rows = await self._newest_archived(where, archive)
+        if rows and self._before_restore is not None:
+            await self._before_restore(where)
+            await self._before_restore(ObjectName(where.account, archive.container, rows[0].name))
         to_delete: list[ObjectName] = []
         if current is not None and rows:
             copy = archived_name(where, archive, current.modified_us)

@@ -90,7 +90,12 @@ async def serve(data: Path, number: int) -> None:
     notifier = Notifier(
         env, store, queues, config.region, partial(is_active, installation, SHARED_FORMAT)
     )
-    archiving = ArchivingStore(NotifyingStore(store, env, notifier), env, propagation_s=CACHE_S)
+    archiving = ArchivingStore(
+        NotifyingStore(store, env, notifier),
+        env,
+        propagation_s=CACHE_S,
+        before_restore=notifier.check_ready,
+    )
     encrypted = EncryptedStore(
         archiving,
         env,

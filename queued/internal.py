@@ -30,6 +30,7 @@ from queued.zaqar.signed_urls import Grant
 
 S3_PRINCIPAL = "s3.amazonaws.com"
 S3_SUBJECT = "Amazon S3 Notification"
+EVENT_BYTES_MAX = 16 * 1024  # Allows for the longest key, and for the envelope of SNS.
 _STATUSES = ((NotFound, 404), (Forbidden, 403), (OverQuota, 429), (Refused, 400))
 
 
@@ -68,7 +69,9 @@ class InternalApi:
         with self._service.throttle.admit(f"{events.source_project_id}/events"):
             account = await self._accounts.number_of(events.source_project_id)
             authorize = partial(_authorize, events, account)
-            if arn.service == "sqs":
+            if not events.bodies:
+                await project.run(_check_room)
+            elif arn.service == "sqs":
                 await project.run(partial(_send, arn.name, events.bodies, authorize))
             else:
                 for message in events.bodies:
@@ -101,6 +104,14 @@ def _authorize(events: BucketEvents, account: str, destination: Queue | Topic) -
         raise Forbidden("AccessDenied", text)
 
 
+def _check_room(transaction: Transaction) -> None:
+    """Raise OverQuota unless an event fits, with a copy for every subscription of the project."""
+    state = transaction.state
+    copies = 1 + len(state.subscriptions)
+    transaction.check_quota("messages", state.message_count, copies)
+    transaction.check_quota("message_bytes", state.message_bytes, copies * EVENT_BYTES_MAX)
+
+
 def _send(
     name: str, bodies: list[str], authorize: Callable[[Queue], None], transaction: Transaction
 ) -> None:
@@ -130,7 +141,7 @@ def _subscribe(transaction: Transaction, document: Document) -> None:
     metadata.ensure_queue(transaction, document.queue)
     source = subscriptions.queue_source(document.queue)
     existing = {entry.endpoint for entry in subscriptions.listing(transaction, source)}
-    expires_ms = transaction.now_ms + document.subscription_ttl_s * 1000
+    expires_ms = transaction.start_ms + document.subscription_ttl_s * 1000
     for url in document.subscribers:
         if url not in existing:
             scheme = url.partition(":")[0].lower()

@@ -28,7 +28,8 @@ class InternalClient(Protocol):
 class BucketEvents(msgspec.Struct, frozen=True):
     """Messages from the bucket `source_arn` for the SQS queue or SNS topic `arn`.
 
-    With `needs_grant`, the destination's policy must allow them even within one project.
+    With `needs_grant`, the destination's policy must allow them even within one project. Without
+    `bodies`, the call only checks that the project has room for an event.
     """
 
     project_id: str

@@ -7,6 +7,7 @@ bucket, the event is dropped as in Amazon S3, because no retry could deliver it.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 from collections.abc import Callable, Sequence
 
@@ -101,6 +102,14 @@ class Notifier:
                     f"The change was applied, but its event could not be sent to {rule.arn}. "
                     f"{error.message} Repeat the request.",
                 ) from None
+
+    async def check_ready(self, where: ObjectName) -> None:
+        """Raise Unavailable if the event of a copy or a deletion could not be stored now."""
+        bucket_rules = await self.rules_for(where)
+        for event_name in (rules.COPY, rules.DELETE):
+            if rule := rules.select(bucket_rules, event_name, where.name):
+                with contextlib.suppress(NotFound, Forbidden):  # Such an event is only dropped.
+                    await self._send(where.account, where.container, rule, [])
 
     async def send_test_event(self, account: str, bucket: str, rule: Rule) -> None:
         """Send `s3:TestEvent` to a rule's destination, raising as `send_events` does."""

@@ -34,13 +34,18 @@ class Transaction:
     Attributes:
         state: The state with the changes so far, for reading only.
         now_ms: The time of all changes. It is never before the time of the previous entry.
+        start_ms: The start of a new lifetime. It is ahead of `now_ms` by `lag_ms`, the size of an
+            unconfirmed clock jump, so that the confirmation does not end the lifetime.
         number: The number that the log entry will have.
     """
 
-    def __init__(self, state: ProjectState, now_ms: int, settings: QueueSettings) -> None:
+    def __init__(
+        self, state: ProjectState, now_ms: int, settings: QueueSettings, lag_ms: int = 0
+    ) -> None:
         assert now_ms >= state.time_ms
         self.state = state
         self.now_ms = now_ms
+        self.start_ms = now_ms + lag_ms
         self.number = state.last + 1
         self._settings = settings
         self._sequence = state.sequence

@@ -47,7 +47,7 @@ class NotifyingHarness(Harness):
             self.gate.numbers, self.gate.ids_of = NUMBERS, self._project_ids
             self.run(self._start_queues())
         notifying = NotifyingStore(self.memory, self.env, self.notifier)
-        archiving = ArchivingStore(notifying, self.env)
+        archiving = ArchivingStore(notifying, self.env, before_restore=self.notifier.check_ready)
         self.store = archiving.copy_store = encrypted(archiving, self.env)
         self._s3 = S3Api(self.store, self.env, self.gate)
         self._s3.notifier = self.notifier
@@ -212,6 +212,19 @@ def test_deletion_that_restores_an_archived_version_is_a_copy(cloud):
     for method in ("PUT", "PUT", "DELETE", "DELETE"):
         cloud.swift(method, "bkt/k")
     assert [name for name, _ in cloud.events()] == [rules.PUT, rules.PUT, rules.COPY, rules.DELETE]
+
+
+@pytest.mark.parametrize("failure", ["down", "messages", "message_bytes"])
+def test_failing_deletions_do_not_consume_the_archived_versions(cloud, failure):
+    cloud.s3("PUT", "old")
+    cloud.configure({ARCHIVE: "stack/old"})
+    for body in (b"1", b"2", b"3"):
+        cloud.s3("PUT", "bkt/k", body=body)
+    cloud.notify(rule(), headers=SKIP)
+    cloud.allows_server_errors, cloud.queues.is_down = True, failure == "down"
+    cloud.run(cloud.project.run(lambda t: t.put(t.state.quotas, failure, 0)))
+    assert [cloud.swift("DELETE", "bkt/k").status for _ in range(3)] == [503] * 3
+    assert cloud.s3("GET", "bkt/k").body == b"3"
 
 
 def test_rule_applies_to_an_upload_in_progress(cloud):
