@@ -18,7 +18,7 @@ from core.http.message import Request
 from core.jump_safe_clock import JUMP_CONFIRM_S, JumpSafeClock
 from core.settings.queue import QueueSettings
 from proxy.encryption.master_keys import MasterKeys
-from queued.engine import messages
+from queued.engine import messages, subscriptions
 from queued.engine.records import Entry
 from queued.engine.transaction import Transaction
 from queued.storage.compaction import Compactor
@@ -44,6 +44,10 @@ class OwnedElsewhere(Exception):
     def __init__(self, node: str) -> None:
         super().__init__(node)
         self.node = node
+
+
+class _ClockUnconfirmed(Exception):
+    """Records would expire only because of a long gap in the log, which may be a wrong clock."""
 
 
 class Worker(Protocol):
@@ -81,9 +85,9 @@ class QueueService:
         settings: QueueSettings,
         owner_of: Callable[[str], str] = lambda _: "",
     ) -> None:
-        self._started_s = asyncio.get_running_loop().time()
-        clock = JumpSafeClock(env.wall_us(), self._started_s)
-        self.backend = Backend(env, objects, masters, settings, clock, PayloadCache())
+        started_s = asyncio.get_running_loop().time()
+        clock = JumpSafeClock(env.wall_us(), started_s)
+        self.backend = Backend(env, objects, masters, settings, clock, PayloadCache(), started_s)
         self.env = env
         self.settings = settings
         self.owner_of = owner_of
@@ -167,18 +171,22 @@ class QueueService:
             for worker in self.workers:
                 await worker.maintain(project)
             await self._compactors[project_id].run_pass()
+        except _ClockUnconfirmed:
+            # Any entry, such as a delivery's lease, would make the time permanent.
+            log.debug("maintenance of project %s waits until the clock is confirmed", project_id)
         except RingstackError as error:
             log.warning("maintenance of project %s failed: %s", project_id, error.message)
 
     def _expire(self, transaction: Transaction) -> bool:
-        """Delete expired messages, and return True if more may remain."""
+        """Delete expired subscriptions and messages, and return True if more may remain."""
         state = transaction.state
-        uptime_s = asyncio.get_running_loop().time() - self._started_s
-        if uptime_s < JUMP_CONFIRM_S < (transaction.now_ms - state.time_ms) / 1000:
-            return False  # The node may have started with a wrong clock.
-        count_before = state.message_count
+        count_before, records_before = state.message_count, state.record_count
+        subscriptions.expire(transaction)
         for queue in state.queues.values():
             if transaction.is_full:
                 break
             messages.expire(transaction, queue)
+        has_gap = (transaction.now_ms - state.time_ms) / 1000 > JUMP_CONFIRM_S
+        if has_gap and state.record_count < records_before and not self.backend.is_clock_confirmed:
+            raise _ClockUnconfirmed
         return count_before - state.message_count >= messages.REMOVALS_MAX

@@ -110,4 +110,4 @@ def samples(service: QueueService) -> Iterator[catalog.Sample]:
 
 def _oldest_age_s(index: MessageIndex, now_ms: int) -> int:
     oldest = next(index.in_order(), None)
-    return 0 if oldest is None else (now_ms - oldest.sent_ms) // 1000
+    return 0 if oldest is None else max(now_ms - oldest.sent_ms, 0) // 1000

@@ -139,7 +139,13 @@ class SharedLog(Generic[EntryT]):
             names = await self.names_after(last, LIST_PAGE_SIZE)
             if not names:
                 return
-            entries = await map_concurrently(names, self._load, concurrency=CONCURRENT_READS)
+            try:
+                entries = await map_concurrently(names, self._load, concurrency=CONCURRENT_READS)
+            except Corrupt:
+                await self.refresh()
+                if replica.last == last:
+                    raise
+                continue  # A newer manifest may cover the damaged entry.
             await self.refresh()
             for name, entry in zip(names, entries, strict=True):
                 if entry is not None and name == entry_name(replica.last + 1):

@@ -66,8 +66,7 @@ class Courier:
         """
         (payload,) = await project.payloads([delivery.message])
         if payload is None:
-            await _complete(project, delivery, None)
-            return True
+            return False  # Damage may be temporary, so the delivery is repeated after the lease.
         try:
             if isinstance(delivery.source, Queue):
                 effect = await self._notify_zaqar(delivery, delivery.source, payload)

@@ -11,7 +11,6 @@ from proxy.authenticator import Authenticator
 from queued.delivery import outbox
 from queued.delivery.courier import Courier, Post
 from queued.delivery.slots import Slots
-from queued.engine import subscriptions
 from queued.engine.records import HIDDEN_PREFIX, Entry, Queue
 from queued.engine.transaction import Transaction
 from queued.service import QueueService
@@ -46,10 +45,9 @@ class DeliveryWorker:
                 self._wake(project.id, name)
 
     async def maintain(self, project: Project) -> None:
-        """Delete expired subscriptions, and resume the deliveries of other processes."""
+        """Resume the deliveries of other processes."""
 
         def waiting(transaction: Transaction) -> list[str]:
-            subscriptions.expire(transaction)
             outboxes = transaction.state.queues.values(HIDDEN_PREFIX)
             return [queue.name for queue in outboxes if transaction.index(queue.name)]
 

@@ -104,14 +104,14 @@ def send(transaction: Transaction, queue: Queue, outgoing: Outgoing) -> Sent:
     message = Message(
         queue.name,
         sequence,
-        sent_ms=now_ms,
+        sent_ms=transaction.start_ms,
         visible_ms=now_ms + delay_s * 1000,
         entry=transaction.number,
         digest=payload.digest,
         size=len(payload.data),
         group=outgoing.group,
         deduplication_id=outgoing.deduplication_id,
-        expires_ms=now_ms + outgoing.ttl_s * 1000 if outgoing.ttl_s else 0,
+        expires_ms=transaction.start_ms + outgoing.ttl_s * 1000 if outgoing.ttl_s else 0,
         client=outgoing.client,
     )
     transaction.store_payload(payload)
@@ -205,16 +205,16 @@ def move_to_dead_letters(transaction: Transaction, message: Message, target: Que
 
     Its retention period restarts only in a FIFO queue, as in SQS.
     """
-    now_ms = transaction.now_ms
+    now_ms, start_ms = transaction.now_ms, transaction.start_ms
     moved = replace(
         message, queue=target.name, source_queue=message.queue, hold=0, visible_ms=now_ms
     )
     source = transaction.state.queues.get(message.queue)
     if source is not None and source.dead_letter_ttl_s:
-        moved = replace(moved, expires_ms=now_ms + source.dead_letter_ttl_s * 1000)
+        moved = replace(moved, expires_ms=start_ms + source.dead_letter_ttl_s * 1000)
     if target.fifo:
         origin = message.origin or message.sequence
-        moved = replace(moved, sequence=transaction.next_number(), origin=origin, sent_ms=now_ms)
+        moved = replace(moved, sequence=transaction.next_number(), origin=origin, sent_ms=start_ms)
     transaction.remove_message(message)
     transaction.index(target.name)
     transaction.put_message(moved)
@@ -226,7 +226,7 @@ def redrive(transaction: Transaction, message: Message, target: Queue) -> None:
     moved = Message(
         target.name,
         transaction.next_number(),
-        sent_ms=now_ms,
+        sent_ms=transaction.start_ms,
         visible_ms=now_ms + target.delay_s * 1000,
         entry=message.entry,
         digest=message.digest,
@@ -298,6 +298,11 @@ def is_expired(transaction: Transaction, queue: Queue, message: Message) -> bool
     """Return True if a message has outlived its own lifetime or the queue's retention period."""
     now_ms = transaction.now_ms
     return message.sent_ms + queue.retention_s * 1000 <= now_ms or 0 < message.expires_ms <= now_ms
+
+
+def age_s(transaction: Transaction, message: Message) -> int:
+    """Return the whole seconds since a message was sent."""
+    return max(transaction.start_ms - message.sent_ms, 0) // 1000
 
 
 def find(transaction: Transaction, queue: Queue, sequence: int) -> Message | None:

@@ -141,6 +141,13 @@ class ProjectState:
         queue = self.queues.get(queue_name)
         return None if queue is None else MessageIndex(fifo=queue.fifo)
 
+    def rewind_indexes(self) -> None:
+        """Reset the time of all indexes, after reads have advanced them with a wrong clock."""
+        for queue_name, index in list(self.indexes.items()):
+            self.set_index(queue_name, self.empty_index(queue_name))
+            for sequence, message in index.by_sequence.items():
+                self.set_message(queue_name, sequence, message)
+
     def apply(self, number: int, entry: Entry) -> None:
         """Apply the next log entry, or a checkpoint to the empty state."""
         for table in self._tables:

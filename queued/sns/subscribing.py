@@ -373,7 +373,7 @@ def _request_confirmation(
     transaction: Transaction, call: Call, topic: Topic, subscription: Subscription
 ) -> Subscription:
     """Store an unconfirmed subscription, and send its token unless one is still undelivered."""
-    subscription = replace(subscription, expires_ms=transaction.now_ms + CONFIRM_WITHIN_MS)
+    subscription = replace(subscription, expires_ms=transaction.start_ms + CONFIRM_WITHIN_MS)
     subscriptions.update(transaction, subscription)
     outbox = subscriptions.outbox_of(transaction, subscription)
     if transaction.index(outbox.name):

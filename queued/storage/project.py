@@ -320,10 +320,11 @@ class Project:
     def _idle_s(self) -> float:
         """Return the time until a long poll may find a message or reaches its deadline."""
         now_s, now_ms = asyncio.get_running_loop().time(), self.log.now_ms()
+        is_failing = self._synced_s is None
         delays_s = [STALE_AFTER_S]
         for queue_name, polls in self._polls.items():
             delays_s.append(min(poll.deadline_s for poll in polls) - now_s)
-            index = self.log.state.indexes.get(queue_name)
+            index = None if is_failing else self.log.state.indexes.get(queue_name)
             if index is not None and (visible_ms := index.next_visible_ms) is not None:
                 delays_s.append((visible_ms - now_ms) / 1000)
         return max(min(delays_s), 0.001)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from core.env import Env
 from core.errors import Corrupt, UnknownOutcome
-from core.jump_safe_clock import JumpSafeClock
+from core.jump_safe_clock import JUMP_CONFIRM_S, JumpSafeClock
 from core.rpc import queue_wire
 from core.settings.queue import QueueSettings
 from proxy.encryption.master_keys import MasterKeys
@@ -38,6 +38,12 @@ class Backend(NamedTuple):
     settings: QueueSettings
     clock: JumpSafeClock
     cache: PayloadCache
+    started_s: float  # The monotonic time of the start of the process.
+
+    @property
+    def is_clock_confirmed(self) -> bool:
+        """False shortly after the start, because the node may have booted with a wrong clock."""
+        return asyncio.get_running_loop().time() - self.started_s >= JUMP_CONFIRM_S
 
 
 class LogPosition(NamedTuple):
@@ -77,7 +83,7 @@ class ProjectLog:
         return self.state.last
 
     def now_ms(self) -> int:
-        """Return the project's time, which never goes back and ignores a brief clock jump."""
+        """Return the project's time, which ignores a brief clock jump and a step back."""
         steady_s = asyncio.get_running_loop().time()
         wall_ms = self.backend.clock.read_us(self.backend.env.wall_us(), steady_s) // 1000
         anchor_ms, anchor_s = self._anchor
@@ -94,7 +100,14 @@ class ProjectLog:
 
     def begin(self) -> Transaction:
         """Start a transaction. If it has changes, the caller must commit it or roll it back."""
-        return Transaction(self.state, self.now_ms(), self.backend.settings)
+        wall_ms, now_ms = self.backend.env.wall_us() // 1000, self.now_ms()
+        lead_s = (now_ms - max(wall_ms, self.state.time_ms)) / 1000
+        if lead_s > JUMP_CONFIRM_S and not self.backend.is_clock_confirmed:
+            # The clock was wrong at the start, and no entry has recorded that time.
+            self._anchor = 0, 0.0
+            self.state.rewind_indexes()
+            now_ms = self.now_ms()
+        return Transaction(self.state, now_ms, self.backend.settings, max(wall_ms - now_ms, 0))
 
     async def commit(self, transaction: Transaction) -> Entry | None:
         """Store a transaction on a majority of replicas, and return its entry.

@@ -309,7 +309,7 @@ def _render(transaction: Transaction, call: Call, message: Message) -> JsonObjec
         "id": message_id,
         "href": f"{call.queue_path}/messages/{message_id}{query}",
         "ttl": ttl_s,
-        "age": (transaction.now_ms - message.sent_ms) // 1000,
+        "age": messages.age_s(transaction, message),
         "claim_id": claim_id,
         "claim_count": message.receive_count,
     }

@@ -113,7 +113,7 @@ def stats(transaction: Transaction, call: Call) -> Reply:
 def _summary(transaction: Transaction, call: Call, message: Message) -> JsonObject:
     return {
         "href": f"{call.queue_path}/messages/{messages.message_id(transaction, message)}",
-        "age": (transaction.now_ms - message.sent_ms) // 1000,
+        "age": messages.age_s(transaction, message),
         "created": format_seconds(message.sent_ms * 1000),
     }
 

@@ -174,7 +174,7 @@ def _expiry_ms(transaction: Transaction, ttl_s: Any) -> int:
         raise invalid(
             f"The TTL for a subscription must be at least {metadata.TTL_S_MIN} seconds long."
         )
-    expires_ms = transaction.now_ms + ttl_s * 1000
+    expires_ms = transaction.start_ms + ttl_s * 1000
     if expires_ms * 1000 > TIME_US_MAX:
         raise invalid(
             "The TTL seconds for a subscription plus current time must be less than "

@@ -1,0 +1,121 @@
+"""Tests of the queue service with wrong clocks, damaged entries and an unavailable store."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from core.errors import Unavailable
+from core.jump_safe_clock import JUMP_CONFIRM_S
+from queued.engine import subscriptions
+from queued.engine.records import Subscription
+from tests.support import sns_site
+from tests.support.queue_engine import bodies, create_queue, receive, send
+from tests.unit.queued.test_delivery import URL, post, subscribe_to_queue
+from tests.unit.queued.test_engine import compact, simulated
+from volume.shared_log import entry_name
+
+site = sns_site.site
+MONTH_US = 30 * 86_400 * 10**6
+
+
+async def rewrite(ring, number: int, body: bytes | None = None) -> bytes:
+    """Replace or damage an entry, and return its previous bytes."""
+    piece = await ring.objects.find("p", entry_name(number))
+    await ring.objects.swap("p", entry_name(number), body or piece.inline + b"?", piece.tag)
+    return piece.inline
+
+
+@pytest.mark.parametrize("work", ["none", "delivery", "subscription"])
+def test_a_start_with_a_clock_in_the_future_loses_nothing(site, work):
+    site.queue("q", visibility_s=60)
+    if work == "delivery":
+        subscribe_to_queue(site, "q", URL)
+        site.statuses[URL] = None
+    if work == "subscription":
+        expires_ms = site.ring.env.wall_us() // 1000 + 86_400_000
+        record = Subscription("queue:q", "", "http", URL, expires_ms=expires_ms)
+        site.transact(lambda t: subscriptions.create(t, record))
+    post(site, "q", 1)
+    site.wait()
+    site.ring.env.skew_us = MONTH_US
+    site.restart()
+    site.run(site.service.maintain())
+    site.wait(60)
+    site.ring.env.skew_us = 0
+    site.statuses[URL] = 200
+    site.run(site.service.maintain())
+    site.wait(JUMP_CONFIRM_S)
+    site.run(site.service.maintain())
+    project = site.service.project("p")
+    assert [len(site.run(receive(project, "q"))) for _ in range(2)] == [1, 0]
+    assert len(project.log.state.subscriptions) == (work != "none")
+    assert len(site.posted) == (2 if work == "delivery" else 0)
+
+
+@simulated
+async def test_messages_expire_after_a_long_downtime(ring, project):
+    await create_queue(project, "q")
+    await send(project, "q", "a")
+    ring.env.skew_us = MONTH_US
+    daemon = ring.daemon()
+    await asyncio.sleep(JUMP_CONFIRM_S)
+    await daemon.maintain()
+    assert daemon.project("p").log.state.message_count == 0
+
+
+@simulated
+async def test_a_message_sent_after_a_suspension_gets_its_whole_lifetime(ring, project):
+    await create_queue(project, "q")
+    ring.env.skew_us = MONTH_US
+    await send(project, "q", "retained")
+    await asyncio.sleep(JUMP_CONFIRM_S - 10)
+    await send(project, "q", "brief", ttl_s=60)
+    await asyncio.sleep(20)
+    assert await bodies(project, await receive(project, "q")) == ["retained", "brief"]
+    await asyncio.sleep(60)
+    assert await bodies(project, await receive(project, "q")) == ["retained"]
+
+
+def test_a_payload_that_is_unreadable_for_a_while_is_still_delivered(site):
+    site.queue("q")
+    subscribe_to_queue(site, "q", URL)
+    site.statuses[URL] = 500
+    post(site, "q", 1)
+    site.wait()
+    intact = site.run(rewrite(site.ring, 3))
+    site.service.backend.cache.discard("p", 3)
+    site.wait(100)
+    site.run(rewrite(site.ring, 3, intact))
+    site.statuses[URL] = 200
+    site.posted.clear()
+    site.wait(100)
+    assert len(site.posted) == 1
+
+
+@simulated
+async def test_a_lagging_daemon_skips_a_damaged_entry_that_a_checkpoint_covers(ring, project):
+    await create_queue(project, "q")
+    other = ring.daemon().project("p")
+    for body in "ab":
+        await send(other, "q", body)
+    await compact(other)
+    await rewrite(ring, 2)
+    assert len(await receive(project, "q")) == 2
+
+
+@simulated
+async def test_a_long_poll_does_not_spin_while_the_store_is_down(ring, project):
+    await create_queue(project, "q")
+    await send(project, "q", "a", delay_s=5)
+    poll, failures = asyncio.create_task(receive(project, "q", wait_s=20)), []
+    await asyncio.sleep(1)
+
+    async def fail(*arguments):
+        failures.append(arguments)
+        raise Unavailable("NoMajority")
+
+    ring.objects.names = fail
+    assert await poll == []
+    assert len(failures) < 30
