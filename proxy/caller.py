@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from core.auth.access_rules import AccessRule
 from core.auth.identity import Identity as Verified
-from core.auth.key_scope import OPERATOR_ROLES, READER_ROLES
+from core.auth.key_scope import MEMBER_ROLES, OPERATOR_ROLES, READER_ROLES
 from proxy.access.principal import ACCOUNT_PREFIX, Principal
 
 RESELLER_ROLE = "ResellerAdmin"
@@ -55,6 +55,12 @@ class Identity(NamedTuple):
     iam: IamAttributes = NO_IAM_ATTRIBUTES
     key_buckets: tuple[str, ...] | None = None
     access_rules: Sequence[AccessRule] | None = None  # For services other than the object store.
+
+    @property
+    def is_member(self) -> bool:
+        """True if a Keystone role gives the caller full access to its project's queues."""
+        has_role = self.verified is None or not MEMBER_ROLES.isdisjoint(self.verified.roles)
+        return self.operator and has_role and self.iam.policies is None
 
     @property
     def principal(self) -> Principal:

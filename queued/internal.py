@@ -13,9 +13,10 @@ import msgspec
 from core.errors import Forbidden, NotFound, OverQuota, Refused, RingstackError
 from core.http.message import Request, Response
 from core.rpc.queue_events import EVENTS_PATH, POST_PATH, BucketEvents, Document
+from proxy.access.principal import ACCOUNT_PREFIX, Principal
 from proxy.authenticator import Authenticator
-from queued.aws.accounts import AccountDirectory, parse_arn
-from queued.aws.authorization import Resource, Source, may_deliver
+from queued.aws.accounts import AccountDirectory, Arn, parse_arn
+from queued.aws.authorization import Caller, Resource, Source, is_allowed, may_deliver
 from queued.engine import queues, subscriptions
 from queued.engine.messages import Outgoing
 from queued.engine.payload import Payload, encode_payload
@@ -40,6 +41,7 @@ class InternalApi:
     def __init__(self, service: QueueService, authenticator: Authenticator, region: str) -> None:
         self._service = service
         self._accounts = AccountDirectory(authenticator)
+        self._region = region
         self._publisher = Publisher(service, authenticator, region)
         self._routes: Mapping[str, Callable[[Request, bytes], Awaitable[object]]] = {
             EVENTS_PATH: self._deliver_events,
@@ -87,7 +89,9 @@ class InternalApi:
     async def _post(self, request: Request, body: bytes) -> object:
         document = msgspec.json.decode(body, type=Document)
         project = self._service.project_for(request, document.project_id)
-        return {"message_id": await project.run(partial(_post, document))}
+        account = await self._accounts.number_of(project.id)
+        arn = Arn("sqs", self._region, account, document.queue)
+        return {"message_id": await project.run(partial(_post, document, arn))}
 
 
 def _authorize(events: BucketEvents, account: str, destination: Queue | Topic) -> None:
@@ -123,7 +127,7 @@ def _send(
         subscriptions.post(transaction, queue, Outgoing(payload))
 
 
-def _post(document: Document, transaction: Transaction) -> str:
+def _post(document: Document, arn: Arn, transaction: Transaction) -> str:
     if (signed := document.signed_url) is not None:
         grant = Grant(signed.paths, signed.methods, document.project_id, signed.expires)
         try:
@@ -131,6 +135,17 @@ def _post(document: Document, transaction: Transaction) -> str:
             grant.verify(transaction, signed.signature, "POST", path)
         except Refused:
             raise Forbidden("BadSignature", "the signed URL is invalid or has expired") from None
+    if (queue := queues.find(transaction, document.queue)) is not None:
+        # As for the holder of a signed URL, a policy applies if it denies all callers.
+        principal = Principal(ACCOUNT_PREFIX + document.project_id, operator=True)
+        caller = Caller(
+            document.project_id,
+            principal._replace(number=arn.account),
+            lambda: {"aws:securetransport": ("true",)},
+        )
+        resource = Resource(str(arn), document.project_id, queue.attributes, queue.tags)
+        if not is_allowed(caller, "sqs:SendMessage", resource):
+            raise Forbidden("AccessDenied", f"the policy of queue {queue.name} denies the post")
     if document.subscribers:
         _subscribe(transaction, document)
     return post_document(transaction, document.queue, document.body, document.ttl_s)
@@ -142,11 +157,12 @@ def _subscribe(transaction: Transaction, document: Document) -> None:
     source = subscriptions.queue_source(document.queue)
     existing = {entry.endpoint for entry in subscriptions.listing(transaction, source)}
     expires_ms = transaction.start_ms + document.subscription_ttl_s * 1000
+    attributes = {"options": "{}", "ttl": str(document.subscription_ttl_s)}
     for url in document.subscribers:
         if url not in existing:
             scheme = url.partition(":")[0].lower()
             subscription = Subscription(
-                source, "", scheme, url, 0, expires_ms, confirmed=True, attributes={"options": "{}"}
+                source, "", scheme, url, 0, expires_ms, confirmed=True, attributes=attributes
             )
             subscriptions.create(transaction, subscription)
 

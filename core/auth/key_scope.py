@@ -11,8 +11,9 @@ import msgspec
 
 # Keystone roles that may write, and that may read, the buckets of their project.
 OPERATOR_ROLES = frozenset({"admin", "manager", "member", "swiftoperator"})
-STACK_USER_ROLE = "heat_stack_user"  # See `authd.stack_users`.
 READER_ROLES = frozenset({"reader"})
+MEMBER_ROLES = OPERATOR_ROLES - {"swiftoperator"}  # These may also use queues and topics.
+STACK_USER_ROLE = "heat_stack_user"  # See `authd.stack_users`.
 
 _ARN_PREFIX = "arn:aws:s3:::"
 _READ_ACTIONS = ("s3:Get*", "s3:List*")

@@ -199,7 +199,7 @@ async def _resolve_destinations(
     numbers = sorted({rule.account_number for rule in parsed})
     ids = await call.accounts.ids_of(tuple(PrincipalName(number, number) for number in numbers))
     caller = call.identity
-    is_member = caller.operator and caller.iam.policies is None and caller.account == call.account
+    is_member = caller.is_member and caller.account == call.account
     resolved = [
         replace(rule, project_id=ids.get(rule.account_number, ("",))[0], needs_grant=not is_member)
         for rule in parsed
@@ -215,7 +215,8 @@ async def _resolve_destinations(
         # One reason for both cases, so that a client cannot probe another project's names.
         reason = (
             f"The destination {_KINDS[rule.service].noun} does not exist, or its policy does not "
-            "allow s3.amazonaws.com to publish notifications from this bucket"
+            "allow s3.amazonaws.com to publish notifications from this bucket. For a bucket of "
+            "another project, a condition on aws:SourceArn also requires aws:SourceAccount"
         )
         fields += (f"ArgumentName{number}", rule.arn), (f"ArgumentValue{number}", reason)
     if fields:

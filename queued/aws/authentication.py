@@ -29,8 +29,6 @@ from queued.aws.authorization import Caller
 from queued.aws.protocol import query_pairs
 
 EXPIRES_S_MAX = 7 * 86_400
-# The object store's role `swiftoperator` gives no access to queues.
-MEMBER_ROLES = frozenset({"admin", "manager", "member"})
 _TIMESTAMP = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 _SECONDS = re.compile(r"[0-9]{1,6}")
 _SCOPE_CHARS_MAX = 512
@@ -76,8 +74,8 @@ class SignatureVerifier:
         principal = identity.principal
         if identity.verified is not None:
             request.context[ACTOR] = actor_of(identity.verified, method)
-            if principal.operator and MEMBER_ROLES.isdisjoint(identity.verified.roles):
-                principal = principal._replace(operator=False)
+        if principal.operator and not identity.is_member:
+            principal = principal._replace(operator=False)
         if identity.account and not principal.number:
             number = await self._authenticator.number_of(identity.account)
             principal = principal._replace(number=number)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from itertools import filterfalse
 from types import MappingProxyType
 from typing import NamedTuple
 
@@ -20,6 +21,7 @@ from proxy.access.condition import RESOURCE_TAG, tag_conditions
 from proxy.access.decision import principal_context
 from proxy.access.pattern import Context
 from proxy.access.principal import Principal
+from proxy.access.statement import Statement
 from proxy.accounts import Accounts
 
 POLICY = "Policy"
@@ -85,7 +87,9 @@ def is_allowed(
     resource_policy = _policy_of(resource)
     if principal.policies is None:
         permitted = principal.operator or (principal.reader and action.startswith(_READ_PREFIXES))
-        if not permitted or resource_policy is None or (is_owner and action in _POLICY_ACTIONS):
+        # The holder of a signed URL has no user ID, and no right to repair a policy.
+        may_repair = is_owner and action in _POLICY_ACTIONS and bool(principal.user_id)
+        if not permitted or resource_policy is None or may_repair:
             return permitted and is_owner
     context = {
         **caller.context(),
@@ -145,6 +149,10 @@ def may_deliver(source: Source, action: str, resource: Resource) -> bool:
     }
     if resource_policy.denying(principal, action, resource.arn, context):
         return False
+    if source.arn.startswith(policy.S3_ARN_PREFIX) and source.account != resource.arn.split(":")[4]:
+        # Any project can create a bucket with the same name, and therefore with the same ARN.
+        statements = filterfalse(_names_source_without_account, resource_policy.statements)
+        resource_policy = policy.Policy(tuple(statements))
     return is_owner or bool(
         resource_policy.allowing(
             principal, action, resource.arn, context, uses_account_grants=False
@@ -168,6 +176,11 @@ async def policy_attributes(accounts: Accounts, text: str, service: str) -> dict
     ids = await accounts.ids_of(names)
     policy.check_principals_exist(names, ids)
     return {POLICY: text, PRINCIPAL_IDS: json.dumps(policy.resolve_principal_ids(names, ids))}
+
+
+def _names_source_without_account(statement: Statement) -> bool:
+    keys = {clause.key for clause in statement.conditions}
+    return "aws:sourcearn" in keys and keys.isdisjoint({"aws:sourceaccount", "aws:sourceowner"})
 
 
 def _policy_of(resource: Resource) -> policy.Policy | None:

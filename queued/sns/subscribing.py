@@ -224,6 +224,10 @@ def _store_unless_equal(
     for existing in topics.subscriptions_of(transaction, topic):
         if existing.endpoint != requested.endpoint:
             continue
+        # The ARN of a subscription would let a stranger end it with an unsigned request.
+        is_owner = requested.owner in {existing.owner, call.arn.account}
+        if not is_owner and not requested.confirmed:
+            raise authorization.access_denied(call.user, "sns:Subscribe", str(call.arn))
         if topics.status_of(existing) == topics.DELETED or (
             not existing.confirmed and (requested.confirmed or existing.owner != requested.owner)
         ):

@@ -33,7 +33,7 @@ async def create_queue(call: Call) -> Result:
     """Create a queue. An existing queue is returned unchanged if the given attributes match."""
     name = call.parameters.required("QueueName")
     target = call.local_queue(name)
-    changes = await attributes.parse_changes(call.accounts, call.parameters.mapping("Attributes"))
+    changes = await _parse_changes(call, target, "CreateQueue")
     tags = merge_tags({}, call.parameters.mapping("tags"))
     fifo = changes.get("FifoQueue") == "true"
     if fifo and not _FIFO_NAME.fullmatch(name):
@@ -67,6 +67,18 @@ async def create_queue(call: Call) -> Result:
 
     await target.project.run(create)
     return {"QueueUrl": call.url_of(target.arn)}
+
+
+async def _parse_changes(call: Call, target: Target, action: str) -> dict[str, str]:
+    raw = call.parameters.mapping("Attributes")
+    if raw.get(POLICY):
+        await _authorize_validation(target, action)
+    return await attributes.parse_changes(call.accounts, raw)
+
+
+async def _authorize_validation(target: Target, action: str) -> None:
+    """Check the permission early, because validating a policy reveals which principals exist."""
+    await target.project.run(lambda t: target.check(action, queues.find(t, target.arn.name)))
 
 
 async def get_queue_url(call: Call) -> Result:
@@ -143,9 +155,8 @@ async def get_queue_attributes(call: Call) -> Result:
 async def set_queue_attributes(call: Call) -> None:
     """Change attributes. An empty value removes a policy."""
     target = await call.target()
-    if not (raw := call.parameters.mapping("Attributes")):
+    if not (changes := await _parse_changes(call, target, "SetQueueAttributes")):
         raise missing("Attribute.Name")
-    changes = await attributes.parse_changes(call.accounts, raw)
 
     def update(transaction: Transaction) -> None:
         queue = target.open(transaction, "SetQueueAttributes")
@@ -214,6 +225,7 @@ async def add_permission(call: Call) -> None:
         "Action": _single_or_list([f"SQS:{action}" for action in actions]),
         "Resource": str(target.arn),
     }
+    await _authorize_validation(target, "AddPermission")
     try:
         document = msgspec.json.encode({"Statement": statement}).decode()
         await attributes.parse_changes(call.accounts, {POLICY: document})

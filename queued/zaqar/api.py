@@ -29,7 +29,6 @@ from proxy.authorization import common_context
 from proxy.caller import Identity
 from queued.aws import authorization
 from queued.aws.accounts import Arn
-from queued.aws.authentication import MEMBER_ROLES
 from queued.engine import queues, subscriptions
 from queued.engine.transaction import Transaction
 from queued.service import QueueService
@@ -175,12 +174,9 @@ class ZaqarApi:
             raise forbidden("The token is not scoped to a project.")
         if project_id and ACCOUNT_PREFIX + project_id != identity.account:
             raise forbidden("The header X-Project-Id does not name the project of the token.")
-        is_member = identity.operator and (
-            identity.verified is None or not MEMBER_ROLES.isdisjoint(_roles(identity))
-        )
         may_read = identity.reader and request.method in _READ_METHODS
         # The guest of a stack resource may use the one queue that is named after its user.
-        is_member |= (
+        is_member = identity.is_member or (
             STACK_USER_ROLE in _roles(identity)
             and action in _STACK_USER_ACTIONS
             and name == identity.principal.user_id
@@ -261,6 +257,8 @@ class ZaqarApi:
             route=subscriptions.parse_route(request.header(subscriptions.ROUTE_HEADER)),
             authorize=partial(self._check_policy, caller),
             may_request=partial(_may_request, identity),
+            is_member=identity.is_member and bool(principal.user_id),
+            url_expires="" if principal.user_id else request.header("url-expires") or "",
         )
 
     def _check_policy(

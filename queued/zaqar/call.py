@@ -89,6 +89,8 @@ class Call:
         route: The subscriptions that have forwarded the posted messages.
         authorize: Raises if the caller may not perform an SQS action on the queue with a name.
         may_request: Tests a method and a path against the access rules of the caller's token.
+        is_member: False for a reader, a stack's guest and the holder of a signed URL.
+        url_expires: The expiry of the signed URL, or "" if the caller has a token.
     """
 
     project_id: str
@@ -104,6 +106,8 @@ class Call:
     route: tuple[str, ...]
     authorize: Callable[[Transaction, str, str], None]
     may_request: Callable[[str, str], bool]
+    is_member: bool
+    url_expires: str
 
     @property
     def queue_path(self) -> str:

@@ -11,7 +11,7 @@ from queued.engine import messages, queues, subscriptions
 from queued.engine.records import RETENTION_S_MAX, Message, Queue
 from queued.engine.transaction import Transaction
 from queued.zaqar import metadata
-from queued.zaqar.call import Call, JsonObject, Reply, ZaqarError, invalid, not_found
+from queued.zaqar.call import Call, JsonObject, Reply, ZaqarError, forbidden, invalid, not_found
 
 PATCH_TYPE = "application/openstack-messaging-v2.0-json-patch"
 _LISTING_OPTIONS = frozenset({"marker", "limit", "detailed", "name", "with_count"})
@@ -82,6 +82,8 @@ def _check_dead_letter_queue(transaction: Transaction, call: Call, queue: Queue)
     target = queues.find(transaction, name) or metadata.new_queue(name)
     if name == queue.name or target.fifo != queue.fifo:
         raise invalid("_dead_letter_queue must name another queue of the same type.")
+    if not call.may_request("POST", f"/v2/queues/{name}/messages"):
+        raise forbidden(f"The token's access rules do not allow posting to queue {name}.")
     call.authorize(transaction, "SendMessage", name)
     if text := target.attributes.get("RedriveAllowPolicy"):
         policy = msgspec.json.decode(text)

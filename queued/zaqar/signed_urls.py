@@ -16,7 +16,7 @@ from queued.engine import identifiers, queues
 from queued.engine.records import Queue
 from queued.engine.transaction import Transaction
 from queued.zaqar import metadata
-from queued.zaqar.call import Call, Reply, ZaqarError, as_object, invalid, not_found
+from queued.zaqar.call import Call, Reply, ZaqarError, as_object, forbidden, invalid, not_found
 
 LIFETIME_US_DEFAULT = 86_400 * 1_000_000
 SIGNATURE_BYTES = 32
@@ -80,6 +80,8 @@ def share(transaction: Transaction, call: Call) -> Reply:
     methods = _choices("methods", document.get("methods"), METHODS)
     for resource in resources:
         for method in methods:
+            if not call.may_request(method, f"{call.queue_path}/{resource}"):
+                raise forbidden(f"The token's access rules do not allow {method} on {resource}.")
             for action in _ACTIONS.get((resource, method), ("ReceiveMessage",)):
                 call.authorize(transaction, action, call.name)
     paths = tuple(f"{call.queue_path}/{resource}" for resource in resources)

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from core.errors import Refused
 from core.http.ssrf import URL_CHARS_MAX, parse_url
-from core.timestamps import TIME_US_MAX
+from core.timestamps import TIME_US_MAX, parse_time
 from queued.engine import queues, subscriptions
 from queued.engine.records import Subscription
 from queued.engine.transaction import Transaction
@@ -118,13 +118,16 @@ def _duplicate_of(transaction: Transaction, subscription: Subscription) -> Subsc
 
 
 def _render(transaction: Transaction, call: Call, subscription: Subscription) -> JsonObject:
+    options = msgspec.json.decode(subscription.attributes["options"])
+    if "post_headers" in options and not call.is_member:  # They may hold credentials.
+        options["post_headers"] = dict.fromkeys(options["post_headers"], "***")
     return {
         "id": subscription.id,
         "source": call.name,
         "subscriber": subscription.endpoint,
         "ttl": int(subscription.attributes["ttl"]),
         "age": (transaction.now_ms - subscription.created_ms) // 1000,
-        "options": msgspec.Raw(subscription.attributes["options"]),
+        "options": options,
         "confirmed": subscription.confirmed,
     }
 
@@ -146,6 +149,11 @@ def _apply(
     if (ttl_s := document.get("ttl")) is not None:
         subscription = replace(subscription, expires_ms=_expiry_ms(transaction, ttl_s))
         attributes["ttl"] = str(ttl_s)
+    if call.url_expires and (endpoint or ttl_s):  # The access must end with the signed URL.
+        end_ms = (parse_time(call.url_expires) or 0) // 1000
+        if end_ms < subscription.expires_ms:
+            subscription = replace(subscription, expires_ms=end_ms)
+            attributes["ttl"] = str((end_ms - transaction.now_ms) // 1000)
     subscription = replace(subscription, attributes=attributes)
     _authorize_delivery(transaction, call, subscription)
     return subscription

@@ -42,6 +42,7 @@ def make_identity(name: str, project: str, domain: str = "default") -> Identity:
         project_id=f"{project}-{domain}" if domain != "default" else project,
         project_name=project,
         project_domain_id=domain,
+        roles=("member",),
     )
     return Identity(name, f"AUTH_{verified.project_id}", verified=verified)
 

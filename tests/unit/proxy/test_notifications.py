@@ -8,10 +8,12 @@ from functools import partial
 
 import pytest
 
+from core.auth.identity import Identity as Verified
 from core.auth.identity_wire import PrincipalName
 from core.observability.request_scope import RequestScope
 from proxy.archive_names import ARCHIVE
 from proxy.archiving_store import ArchivingStore
+from proxy.caller import AccessKey, caller_of
 from proxy.notification import rules
 from proxy.notification.notifier import Notifier
 from proxy.notification.store import NotifyingStore
@@ -351,3 +353,11 @@ def test_topic_forwards_events(cloud):
     assert json.loads(test_event["Message"])["Event"] == "s3:TestEvent"
     assert event["Subject"] == "Amazon S3 Notification"
     assert json.loads(event["Message"])["Records"][0]["s3"]["object"]["key"] == "k"
+
+
+def test_role_without_access_to_queues_needs_a_grant(cloud):
+    verified = Verified(user_id="s", project_id="own", roles=("swiftoperator",))
+    cloud.gate.keys["KEYswift"] = AccessKey("secret", caller_of(verified))
+    assert cloud.notify(rule(), who="swift").status == 400
+    replace_queue(cloud, "own", attributes=grant(QUEUE))
+    assert cloud.notify(rule(), who="swift").status == 200
