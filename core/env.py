@@ -270,6 +270,10 @@ class Env(Protocol):
         """
         ...
 
+    def cpu_s(self) -> float:
+        """Return the CPU time that the calling thread has used, only for measuring work."""
+        ...
+
     def random_bytes(self, count: int) -> bytes:
         """Return unpredictable bytes, for IDs and nonces."""
         ...

@@ -84,6 +84,10 @@ class RealEnv:
         now_us = time.time_ns() // 1000
         return now_us if FAULTS is None else now_us + FAULTS.clock_skew_us()
 
+    def cpu_s(self) -> float:
+        """Return this thread's CPU time."""
+        return thread_cpu_s()
+
     def random_bytes(self, count: int) -> bytes:
         """Return random bytes from the kernel."""
         return os.urandom(count)

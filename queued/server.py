@@ -34,6 +34,7 @@ class QueueServer:
         self._apis = apis
         self._usage = UsageApi(service)
         self._peers = peers
+        self._env, self._throttle = service.env, service.throttle
         self.forwarded = 0
         service.call_internal = self.call_internal
 
@@ -70,7 +71,7 @@ class QueueServer:
         is_usage = head.api == wire.INTERNAL and head.path.startswith(USAGE_PATH)
         api = self._usage if is_usage else self._apis[head.api]
         with RequestScope(context, head.peer):
-            response = await api.handle(request, body)
+            response = await self._throttle.metered(api.handle(request, body), self._env.cpu_s)
         data = response.body
         assert isinstance(data, bytes)
         actor, is_long_poll = context.get(ACTOR), LONG_POLL in context

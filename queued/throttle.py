@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+import types
+from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextlib import contextmanager
+from typing import Any, TypeVar
 
 from core.errors import Unavailable
+from core.observability.request_scope import current_context
 from core.settings.queue import QueueSettings
+
+T = TypeVar("T")
+
+PAYER = "payer"  # A key of `Request.context`: the project that pays for the request's CPU time.
+SLOW_STEP_S = 0.002  # A request's token covers shorter stretches of computation.
+CPU_SHARE = 0.5  # The share of the daemon's CPU time that a project's slow steps may take.
 
 
 class Throttled(Unavailable):
@@ -37,10 +46,47 @@ class Throttle:
         self._usage: dict[str, _Usage] = {}
         self.rejected = 0
 
+    def check(self, project_id: str) -> None:
+        """Make a project the payer of the current request, or raise Throttled if it has no token.
+
+        Call this before parsing a body.
+        """
+        current_context()[PAYER] = project_id
+        self._with_token(project_id)
+
+    def take(self, project_id: str) -> None:
+        """Take one token of a project, or raise Throttled."""
+        self._with_token(project_id).tokens -= 1
+
+    @types.coroutine
+    def metered(
+        self, request: Coroutine[Any, Any, T], cpu_s: Callable[[], float]
+    ) -> Generator[Any, Any, T]:
+        """Await a request's handler, and deduct its slow steps from the tokens of its payer."""
+        resume: Callable[[Any], Any] = request.send
+        value: Any = None
+        while True:
+            started_s = cpu_s()
+            try:
+                awaited = resume(value)
+            except StopIteration as stop:
+                result: T = stop.value
+                return result
+            finally:
+                used_s = cpu_s() - started_s
+                if used_s >= SLOW_STEP_S and (payer := current_context().get(PAYER)):
+                    cost = used_s / CPU_SHARE * self._settings.requests_per_s
+                    self._refilled(payer).tokens -= cost
+            try:
+                resume, value = request.send, (yield awaited)
+            except BaseException as error:  # The handler gets every error, such as a cancellation.
+                resume, value = request.throw, error
+
     @contextmanager
     def admit(self, project_id: str, *, is_long_poll: bool = False) -> Iterator[None]:
         """Count a request while the block runs, or raise Throttled."""
-        usage = self._refilled(project_id)
+        current_context()[PAYER] = project_id
+        usage = self._with_token(project_id)
         if limit := self._exceeded_limit(usage, is_long_poll=is_long_poll):
             self.rejected += 1
             raise Throttled(limit)
@@ -60,6 +106,14 @@ class Throttle:
             if not usage.requests + usage.polls and usage.tokens >= self._settings.requests_per_s:
                 del self._usage[project_id]
 
+    def _with_token(self, project_id: str) -> _Usage:
+        usage = self._refilled(project_id)
+        if usage.tokens < 1:
+            self.rejected += 1
+            rate = self._settings.requests_per_s
+            raise Throttled(f"{rate} requests per second, where a costly request counts as several")
+        return usage
+
     def _refilled(self, project_id: str) -> _Usage:
         now_s, rate = asyncio.get_running_loop().time(), self._settings.requests_per_s
         usage = self._usage.get(project_id)
@@ -71,8 +125,6 @@ class Throttle:
 
     def _exceeded_limit(self, usage: _Usage, *, is_long_poll: bool) -> str:
         settings = self._settings
-        if usage.tokens < 1:
-            return f"{settings.requests_per_s} requests per second"
         if is_long_poll and usage.polls >= settings.waiting_receivers:
             return f"{settings.waiting_receivers} waiting receivers"
         if not is_long_poll and usage.requests >= settings.concurrent_requests:

@@ -61,6 +61,10 @@ class SimEnv:
         """Return this node's virtual wall clock time in microseconds."""
         return EPOCH_US + int(self._loop.now * 1e6) + self.skew_us
 
+    def cpu_s(self) -> float:
+        """Return zero, because computation takes no virtual time."""
+        return 0.0
+
     def random_bytes(self, count: int) -> bytes:
         """Return `count` seeded random bytes."""
         return self._rng.randbytes(count)

@@ -6,6 +6,7 @@ All calls share one connection. The first connection makes the supervisor start 
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from typing import Any
 
 import msgspec
@@ -42,6 +43,7 @@ class QueueClient:
 
     def __init__(self, link: Link, connect_timeout_s: float = CONNECT_TIMEOUT_S) -> None:
         self.link = link
+        self.buffered_bytes: Counter[str] = Counter()  # By client address. See `queue_relay`.
         self._connect_timeout_s = connect_timeout_s
 
     @classmethod

@@ -5,6 +5,7 @@ The relay makes no authorization decisions. It reports its own errors in the cli
 
 from __future__ import annotations
 
+from collections import Counter
 from html import escape
 
 import msgspec
@@ -15,22 +16,58 @@ from core.http.message import BodyTruncated, Request, Response, with_retry_after
 from core.rpc import queue_wire as wire
 from core.rpc.queue_client import QueueClient
 
+SMALL_BODY_BYTES = 64 * 1024  # Such a body takes no more memory than a request's head may.
+BUFFERED_BYTES_MAX = 192 * 2**20  # For all larger bodies, which are read before authentication.
+
+
+class _Reservation:
+    """The memory of one large body. An address can hold only as much as remains free."""
+
+    def __init__(self, held: Counter[str], peer: str) -> None:
+        self._held, self._peer, self._size = held, peer, 0
+
+    def grow_to(self, size: int) -> None:
+        self._held[self._peer] += size - self._size
+        self._size = size
+        if self._held[self._peer] > BUFFERED_BYTES_MAX - self._held.total():
+            raise Unavailable("Busy", "Too many large requests are in progress. Retry the request.")
+
+    def release(self) -> None:
+        if self._size:
+            self._held[self._peer] -= self._size
+            if not self._held[self._peer]:
+                del self._held[self._peer]
+
 
 async def relay(client: QueueClient, api: str, prefix: str, request: Request) -> Response:
     """Return the response of the API `api`, which `prefix` selects in the request's path."""
+    reservation = _Reservation(client.buffered_bytes, request.peer)
     try:
-        body = await request.body.read_all(wire.BODY_BYTES_MAX)
+        body = await _read_body(request, reservation)
+        cancel_on_hang_up(request)  # Otherwise a long poll would take messages for a lost client.
+        return await client.relay(api, request, body, prefix)
     except BodyTruncated:
         raise
     except Refused:
         message = f"The request must be shorter than {wire.BODY_BYTES_MAX} bytes."
         code = "InvalidParameter" if api == wire.SNS else "InvalidParameterValue"
         return error_response(api, request, 400, code, message)
-    cancel_on_hang_up(request)  # Otherwise a long poll would receive messages for a lost client.
-    try:
-        return await client.relay(api, request, body, prefix)
     except Unavailable as error:
         return error_response(api, request, 503, "ServiceUnavailable", error.message)
+    finally:
+        reservation.release()
+
+
+async def _read_body(request: Request, reservation: _Reservation) -> bytes:
+    parts, size = [], 0
+    while max(size, request.body.length or 0) <= wire.BODY_BYTES_MAX:
+        if size > SMALL_BODY_BYTES:
+            reservation.grow_to(size)
+        if not (chunk := await request.body.read()):
+            return b"".join(parts)
+        parts.append(chunk)
+        size += len(chunk)
+    raise Refused("EntityTooLarge", "the body is too large")
 
 
 def error_response(api: str, request: Request, status: int, code: str, message: str) -> Response:

@@ -190,7 +190,6 @@ def parse_trust(text: str, principal_ids_json: str = "{}") -> Policy:
     return _parse(text, _Subject(has_resource=False, principal_ids=json.loads(principal_ids_json)))
 
 
-@lru_cache(maxsize=1024)
 def parse_messaging(text: str, service: str, principal_ids_json: str = "{}") -> Policy:
     """Parse the policy of a queue ("sqs") or a topic ("sns"). See `parse`."""
     return _parse(text, _Subject(service=service, principal_ids=json.loads(principal_ids_json)))
@@ -282,12 +281,17 @@ def _parse_statement(
     resource_types = (
         {BUCKET, OBJECT} if not_resources and subject.bucket else _resource_types(patterns, subject)
     )
+    actions = _parse_actions(
+        _string_list(action_names, "Action"), resource_types, negated=not_actions
+    )
+    if subject.service:  # A set of all actions would take 8 KiB in each statement.
+        actions = frozenset(name for name in actions if ALL_ACTIONS[name] == subject.service)
     statement = Statement(
         f'statement {number} ("{name}")' if name else f"statement {number}",
         effect == "Allow",
         _parse_principals(principals, subject.principal_ids),
         not_principals,
-        _parse_actions(_string_list(action_names, "Action"), resource_types, negated=not_actions),
+        actions,
         patterns,
         not_resources,
         _parse_conditions(raw_statement.get("Condition", {}), variables=variables),

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 from itertools import filterfalse
 from types import MappingProxyType
 from typing import NamedTuple
@@ -31,6 +32,10 @@ _READ_PREFIXES = ("sqs:Get", "sqs:List", "sns:Get", "sns:List")
 # A member of the project keeps these actions, so that a policy cannot lock out its own author.
 _POLICY_ACTIONS = frozenset({"sqs:SetQueueAttributes", "sns:SetTopicAttributes"})
 _NO_CONTEXT: Context = MappingProxyType({})
+# A parsed policy can take thirty times the memory of its text, so few long ones are cached.
+SHORT_POLICY_CHARS_MAX = 2048
+_parse_short = lru_cache(maxsize=1024)(policy.parse_messaging)
+_parse_long = lru_cache(maxsize=64)(policy.parse_messaging)
 
 
 class Caller(NamedTuple):
@@ -187,7 +192,8 @@ def _policy_of(resource: Resource) -> policy.Policy | None:
     if not (text := resource.attributes.get(POLICY)):
         return None
     service = resource.arn.split(":")[2]
-    return policy.parse_messaging(text, service, resource.attributes.get(PRINCIPAL_IDS) or "{}")
+    parse = _parse_short if len(text) <= SHORT_POLICY_CHARS_MAX else _parse_long
+    return parse(text, service, resource.attributes.get(PRINCIPAL_IDS) or "{}")
 
 
 def _resource_context(resource: Resource) -> Context:

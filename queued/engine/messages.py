@@ -6,7 +6,7 @@ logic" and "Using dead-letter queues".
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sized
 from itertools import islice, takewhile
 from typing import NamedTuple
 
@@ -75,12 +75,16 @@ def deduplicate(transaction: Transaction, key: str, sequence: int) -> int:
     original = table.get(key)
     if original is not None and original.expires_ms > transaction.now_ms:
         return original.sequence
-    limit = transaction.limit("messages")
-    if 0 <= limit <= len(table):
-        transaction.state.forget_expired(transaction.now_ms)
-        transaction.check_quota("messages", len(table))
+    _check_room(transaction, table)
     transaction.put(table, key, Deduplication(sequence, transaction.now_ms + DEDUPLICATION_MS))
     return sequence
+
+
+def _check_room(transaction: Transaction, table: Sized) -> None:
+    """Raise OverQuota if a table has as many unexpired records as the project may have messages."""
+    if 0 <= transaction.limit("messages") <= len(table):
+        transaction.state.forget_expired(transaction.now_ms)
+        transaction.check_quota("messages", len(table))
 
 
 def send(transaction: Transaction, queue: Queue, outgoing: Outgoing) -> Sent:
@@ -126,7 +130,8 @@ def receive(
     """Hide up to `limit` messages for `visibility_s`, and return them. They share one `hold`.
 
     For five minutes, a repeated `attempt_id` returns the same messages with the same handles,
-    unless one of them has been deleted or received again.
+    unless one of them has been deleted or received again. Recent attempt IDs are limited like
+    deduplication IDs.
     """
     now_ms, claims = transaction.now_ms, transaction.state.claims
     attempt_key = f"{queue.name}/attempt {attempt_id}"
@@ -138,6 +143,7 @@ def receive(
         hold = transaction.next_number() if selected else 0
         held = [_held(message, hold, now_ms, visible_ms) for message in selected]
         if attempt_id and held:
+            _check_room(transaction, claims)
             sequences = tuple(message.sequence for message in held)
             attempt = Claim(hold, sequences, now_ms, now_ms + DEDUPLICATION_MS)
             transaction.put(claims, attempt_key, attempt)

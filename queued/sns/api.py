@@ -26,6 +26,8 @@ from queued.storage.project import Project
 
 NAMESPACE = "http://sns.amazonaws.com/doc/2010-03-31/"
 SITE_CHARS_MAX = 512
+NAME_CHARS_MAX = 256
+UNSIGNED_BYTES_MAX = 16 * 1024  # A longer body is not parsed before authentication.
 TRACE_HEADER_CHARS_MAX = 256
 
 _TRANSACTIONS: dict[str, Callable[[Transaction, Call], Result]] = {
@@ -86,12 +88,15 @@ class SnsApi:
         if certificate := _CERTIFICATE.fullmatch(request.path.removeprefix(prefix)):
             with admit(anonymous):
                 return await self._certificate(request, certificate[1])
-        form = parse_form(request, body)
-        action, caller = text(form, "Action"), None
+        caller = None
         has_credentials = {b"authorization", b"x-auth-token"} & request.headers.keys()
-        if action not in _UNSIGNED or has_credentials or "X-Amz-Signature" in form:
+        if has_credentials or "X-Amz-Signature" in request.query or len(body) > UNSIGNED_BYTES_MAX:
             caller = await self._verifier.authenticate(request, body)
         with admit(caller.project_id if caller else anonymous):
+            form = parse_form(request, body)
+            action = text(form, "Action")
+            if caller is None and action not in _UNSIGNED:
+                caller = await self._verifier.authenticate(request, body)
             _check_action(action)
             call = await self._resolve(action, form, caller, request.site + prefix)
             project = self._service.project_for(request, call.project_id)
@@ -106,6 +111,8 @@ class SnsApi:
             raise invalid("The Host header is too long")
         if caller is not None and action in {"CreateTopic", "ListTopics", "ListSubscriptions"}:
             name = required(form, "Name") if action == "CreateTopic" else ""
+            if len(name) > NAME_CHARS_MAX:  # Matching policy patterns takes time per character.
+                raise invalid("Topic Name")
             arn = Arn("sns", self._region, caller.account, name)
             return Call(action, form, caller, caller.project_id, arn, "", site)
         arn, subscription_id = self._addressed_arn(action, form)

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from core.errors import OverQuota, Refused
 from queued.aws.accounts import parse_arn
+from queued.aws.authorization import POLICY
 from queued.engine import identifiers, messages, subscriptions
 from queued.engine.messages import Outgoing
 from queued.engine.payload import EncodedPayload
@@ -28,6 +29,7 @@ from queued.sns.signing import sign, stored_key
 # Each queue gets its own envelope, whereas outboxes share a payload. Beyond this size, copies go
 # through the outboxes, so that a large fan-out does not produce a huge log entry.
 DIRECT_CHARS_MAX = 2 * 1024 * 1024
+POLICY_WEIGHT = 8  # Each character of a queue's policy counts this often, because it is evaluated.
 CACHED_POLICY_CHARS_MAX = 2048
 
 _cached_policy = functools.lru_cache(maxsize=1024)(filter_policy.parse)
@@ -163,6 +165,8 @@ class FanOut:
         message = queue_delivery.render(routed, subscription, project_id, arn, project_id)
         self._direct_chars += len(message.payload.body)
         self._direct_chars += sum(len(item.value) for item in message.payload.attributes.values())
+        if (queue := transaction.state.queues.get(arn.name)) is not None:
+            self._direct_chars += POLICY_WEIGHT * len(queue.attributes.get(POLICY, ""))
         try:
             queue_delivery.accept(transaction, message)
         except OverQuota:

@@ -65,6 +65,7 @@ class SqsApi:
         """Serve a request in the JSON or the query protocol."""
         try:
             caller = await self._verifier.authenticate(request, body)
+            self._service.throttle.check(caller.project_id)
             action, parameters = wire.parse_request(request, body)
             if action not in OPERATIONS:
                 text = f"The action {action[:100]} is not valid for this endpoint."

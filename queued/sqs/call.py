@@ -10,6 +10,7 @@ from core.http.message import Request
 from proxy.accounts import Accounts
 from queued.aws.accounts import AccountDirectory, Arn
 from queued.aws.authorization import Caller, Resource, access_denied, authorize
+from queued.aws.protocol import invalid_value
 from queued.engine import queues
 from queued.engine.records import Queue
 from queued.engine.transaction import Transaction
@@ -24,6 +25,7 @@ SHARED_ACTIONS = frozenset(
         "ListDeadLetterSourceQueues", "PurgeQueue", "ReceiveMessage", "SendMessage",
     }
 )  # fmt: skip
+NAME_CHARS_MAX = 512  # As in an ARN. No queue has a name above 80 characters.
 _QUEUE_URL = re.compile(r"(?:.*/)?([0-9]{12})/([^/]{1,80})/?")
 _BARE_NAME = re.compile(r"[\w.-]{1,80}", re.ASCII)
 
@@ -101,5 +103,7 @@ class Call(NamedTuple):
         return f"{self.request.site}{self.request.context['prefix']}/{arn.account}/{arn.name}"
 
     def _target(self, project_id: str, account: str, name: str) -> Target:
+        if len(name) > NAME_CHARS_MAX:  # Matching policy patterns takes time for each character.
+            raise invalid_value(f"The name of a queue must be 1 to 80 in length, not {len(name)}.")
         project = self.service.project_for(self.request, project_id)
         return Target(self.caller, project, Arn("sqs", self.region, account, name))

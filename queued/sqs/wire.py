@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import reprlib
 from collections.abc import Collection
 from typing import Any, TypeVar
 
@@ -122,6 +123,8 @@ def missing(name: str) -> QueryFault:
 
 def invalid_parameter(name: str, value: object, reason: str) -> QueryFault:
     """Return the fault for an invalid parameter, in the wording of SQS."""
+    if isinstance(value, dict | list):
+        value = reprlib.repr(value)  # It may be nested too deeply for `str`.
     return invalid_value(f"Value {value!s:.1024} for parameter {name} is invalid. Reason: {reason}")
 
 

@@ -32,6 +32,12 @@ ATTEMPTS_MAX = 20  # Per transaction, while other processes keep winning the nex
 BACKOFF_S = 0.005  # The longest pause after the first lost entry. It grows with each attempt.
 STALE_AFTER_S = 1.0  # A long poll notices another process's entry after at most this time.
 CONCURRENT_READS = 4
+# After this much CPU time, a transaction takes no further operation. The project then pauses for as
+# long as it has computed, so that other projects get at least half of the daemon's time.
+TIME_SLICE_S = 0.02
+# Reads above this size are paced, which bounds the memory that a project's responses take at once.
+PACED_READ_BYTES = 256 * 1024
+READ_BYTES_PER_S = 128 * 1024 * 1024
 
 
 class _Request:
@@ -92,6 +98,8 @@ class Project:
         self._wakeup = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._synced_s: float | None = None  # When the state was last known to be current.
+        self._pause_s = 0.0  # The CPU time of transactions that have exceeded their time slice.
+        self._next_read_s = 0.0  # The earliest start of the next paced read.
 
     @property
     def is_idle(self) -> bool:
@@ -130,6 +138,7 @@ class Project:
         Raises:
             Unavailable: The log cannot be read.
         """
+        await self._pace(sum(message.size for message in messages))
         cache = self.log.backend.cache
         damaged: list[Message] = []
 
@@ -161,6 +170,13 @@ class Project:
         """Stop the loop. Operations in progress fail with Unavailable."""
         if self._task is not None:
             self._task.cancel()
+
+    async def _pace(self, size_bytes: int) -> None:
+        if size_bytes > PACED_READ_BYTES:
+            now_s = asyncio.get_running_loop().time()
+            start_s = max(now_s, self._next_read_s)
+            self._next_read_s = start_s + size_bytes / READ_BYTES_PER_S
+            await asyncio.sleep(start_s - now_s)
 
     def _must_follow(self, message: Message, other: Message) -> bool:
         index = self.log.state.indexes.get(message.queue)
@@ -198,6 +214,9 @@ class Project:
                 requests, self._pending = list(self._pending), deque()
                 async with self.log.lock:
                     has_more = await self._run_round(requests)
+                if self._pause_s:
+                    await asyncio.sleep(self._pause_s)
+                    self._pause_s = 0
                 self._expire_polls()
                 if self._polls and not self._pending and not has_more:
                     with contextlib.suppress(TimeoutError):
@@ -277,14 +296,17 @@ class Project:
         for poll in woken:  # They took part in an attempt that was not committed.
             poll.result, poll.error = poll.empty_result, None
         woken.clear()
-        count = 0
+        cpu_s = self.log.backend.env.cpu_s
+        count, started_s = 0, cpu_s()
         for request in requests:
-            if transaction.is_full:
+            if transaction.is_full or (count and cpu_s() - started_s >= TIME_SLICE_S):
                 break
             count += 1
             if not request.future.done():
                 request.run(transaction)
         self._wake_polls(transaction, woken)
+        if (used_s := cpu_s() - started_s) >= TIME_SLICE_S:
+            self._pause_s += used_s
         return count
 
     def _wake_polls(self, transaction: Transaction, woken: list[_Request]) -> None:

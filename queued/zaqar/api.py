@@ -199,8 +199,9 @@ class ZaqarApi:
             request, action, variables.get("name", ""), is_signed=signature is not None
         )
         project_id = identity.account.removeprefix(ACCOUNT_PREFIX)
-        # Requests with forged signatures must not use up the limits of the project's members.
-        with self._service.throttle.admit(project_id if signature is None else f"{project_id}/url"):
+        # A forged signature must not use up the limits of the project's members or signed URLs.
+        admit = self._service.throttle.admit
+        with admit(project_id if signature is None else f"anonymous {request.peer}"):
             number = await self._authenticator.number_of(identity.account)
             if signature is not None and not number:
                 raise signed_urls.rejected()
@@ -211,6 +212,7 @@ class ZaqarApi:
                 if signature is not None:
                     grant = _grant_of(request, project_id)
                     grant.verify(transaction, signature, request.method, call.path)
+                    self._service.throttle.take(f"{project_id}/url")
                     name_account(request, identity.account, request_scope.PRESIGNED)
                 if call.name and queues.find(transaction, call.name) is None:
                     metadata.check_name(call.name)

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import json
+from unittest import mock
 from urllib.parse import urlencode
 
 import msgspec
 from msgspec.structs import replace
 
 from core.auth.access_rules import AccessRule
+from core.http.message import Body, Request, Response
+from core.rpc import queue_relay
 from core.rpc import queue_wire as wire
+from core.rpc.queue_client import QueueClient
 from core.rpc.queue_events import POST_PATH, Document, SignedUrl
 from core.timestamps import format_seconds
 from queued.aws.authorization import Resource, Source, may_deliver
@@ -18,7 +23,10 @@ from queued.engine import queues
 from queued.main import create_apis
 from queued.peers import Peers
 from queued.server import QueueServer
+from queued.sqs import wire as sqs_wire
+from queued.storage.project import READ_BYTES_PER_S
 from tests.support import virtual_time
+from tests.support.queue_engine import create_queue, receive, send
 from tests.unit.queued.test_zaqar import CLIENT, QUEUE, Site, caller
 
 OWN, OTHER = "1" * 12, "2" * 12
@@ -162,3 +170,134 @@ async def test_policy_validation_reveals_no_principals_without_permission(site):
     }.items():  # fmt: skip
         assert (await site.sqs(action, "reader", **parameters))[0] == 403
         assert (await site.sqs(action, **parameters))[0] == 400
+
+
+class CpuClock:
+    """A replacement for `Env.cpu_s`, which only `spend` advances."""
+
+    def __init__(self, site: Daemon) -> None:
+        self.used_s = 0.0
+        site.ring.env.cpu_s = lambda: self.used_s
+
+    def spend(self, seconds: float) -> None:
+        self.used_s += seconds
+
+
+@with_daemon
+async def test_costly_operations_leave_half_of_the_time_to_other_projects(site):
+    clock, loop, times_s = CpuClock(site), asyncio.get_running_loop(), []
+
+    def costly(_) -> None:
+        clock.spend(0.5)
+        times_s.append(loop.time())
+
+    flood = asyncio.gather(*(site.project.run(costly) for _ in range(4)))
+    assert (await site.sqs("ListQueues", "stranger"))[0] == 200
+    assert len(times_s) == 1
+    await flood
+    assert times_s[-1] - times_s[0] >= 1.5
+
+
+@with_daemon
+async def test_costly_requests_are_throttled_before_they_are_parsed(site):
+    clock, parse = CpuClock(site), sqs_wire.parse_request
+    with mock.patch.object(sqs_wire, "parse_request", lambda *a: clock.spend(0.6) or parse(*a)):
+        replies = await asyncio.gather(*(site.sqs("ListQueues") for _ in range(5)))
+    assert ["RequestThrottled" in body for _, body in replies] == [False] + [True] * 4
+    assert clock.used_s == 0.6
+    assert (await site.sqs("ListQueues", "stranger"))[0] == 200
+    await asyncio.sleep(1)
+    assert (await site.sqs("ListQueues"))[0] == 200
+
+
+@with_daemon
+async def test_large_form_is_not_parsed_before_authentication(site):
+    body = "Action=Unsubscribe&x=" + "%ff" * 10_000
+    for token in ("", "forged"):
+        assert (await site.send(wire.SNS, "POST", "/", body, token))[0] in {401, 403}
+
+
+@with_daemon
+async def test_forged_signatures_do_not_throttle_the_holders_of_signed_urls(site):
+    url = await site.share()
+    site.restart(requests_per_s=2)
+    request = wire.ZAQAR, "GET", f"{QUEUE}/messages"
+    forged = url | {"url_signature": "0", "peer": "192.0.2.66"}
+    assert [(await site.send(*request, **forged))[0] for _ in range(3)] == [404, 404, 503]
+    statuses = [(await site.send(*request, peer=f"192.0.2.{n}", **url))[0] for n in range(3)]
+    assert statuses == [200, 200, 503]
+
+
+@with_daemon
+async def test_long_names_and_deep_values_are_rejected_briefly(site):
+    for status, body in (
+        await site.sqs("GetQueueUrl", "swift", QueueName="x" * 10_000),
+        await site.sns("CreateTopic", "swift", Name="x" * 10_000),
+    ):
+        assert (status, len(body) < 1000) == (400, True)
+    deep = functools.reduce(lambda inner, _: [inner], range(10_000), [])
+    assert sqs_wire.invalid_parameter("DelaySeconds", deep, "").status == 400
+
+
+@with_daemon
+async def test_receive_attempts_count_against_a_quota(site):
+    site.restart(messages=3)
+    await create_queue(site.project, "q.fifo", fifo=True)
+    await send(site.project, "q.fifo", "body", group="g")
+    options = {"QueueUrl": "q.fifo", "VisibilityTimeout": 0}
+    replies = [
+        await site.sqs("ReceiveMessage", ReceiveRequestAttemptId=n, **options) for n in "abcd"
+    ]
+    assert [status for status, _ in replies] == [200, 200, 200, 403]
+
+
+@with_daemon
+async def test_large_reads_of_a_project_are_spread_over_time(site):
+    await create_queue(site.project, "q")
+    await send(site.project, "q", "x" * 2**19)
+    batch, loop = [(await receive(site.project, "q"))[0].message], asyncio.get_running_loop()
+    started_s = loop.time()
+    await asyncio.gather(*(site.project.payloads(batch) for _ in range(9)))
+    assert loop.time() - started_s >= 2**22 / READ_BYTES_PER_S
+
+
+@with_daemon
+async def test_one_publication_evaluates_few_large_queue_policies(site):
+    await site.sns("CreateTopic", Name="t")
+    attributes = {"Policy": policy("sqs:*", Sid="x" * 20_000)}
+    for number in range(20):
+        await create_queue(site.project, f"q{number}", attributes=attributes)
+        endpoint = f"arn:aws:sqs:here:{OWN}:q{number}"
+        raw = {"Attributes.entry.1.key": "RawMessageDelivery", "Attributes.entry.1.value": "true"}
+        await site.sns("Subscribe", TopicArn=TOPIC, Protocol="sqs", Endpoint=endpoint, **raw)
+    assert (await site.sns("Publish", TopicArn=TOPIC, Message="m"))[0] == 200
+    indexes = site.project.log.state.indexes
+    assert 0 < sum(len(indexes[f"q{number}"]) for number in range(20)) < 20
+    assert site.project.log.state.message_count == 20  # The delivery worker handles the rest.
+
+
+def test_relay_bounds_the_unauthenticated_bodies_of_each_address(monkeypatch):
+    monkeypatch.setattr(queue_relay, "BUFFERED_BYTES_MAX", 2**20)
+
+    async def attack(_) -> None:
+        client, is_answered = QueueClient(None), asyncio.Event()
+
+        async def answer(*_) -> Response:
+            await is_answered.wait()
+            return Response(200)
+
+        def upload(peer: str, size: int):
+            request = Request("POST", "/", "", {})
+            request.peer, request.body = peer, Body(None, size)
+            request.body.feed(bytes(size))
+            request.body.finish()
+            return queue_relay.relay(client, wire.SQS, "", request)
+
+        client.relay = answer
+        asyncio.get_running_loop().call_later(1, is_answered.set)
+        flood = [upload("attacker", 2**18) for _ in range(3)]
+        replies = await asyncio.gather(*flood, upload("attacker", 100), upload("other", 2**18))
+        assert [reply.status for reply in replies] == [200, 200, 503, 200, 200]
+        assert not client.buffered_bytes
+
+    virtual_time.run(attack)
