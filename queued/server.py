@@ -7,9 +7,11 @@ from typing import Protocol
 
 from core.http.client import Reply
 from core.http.message import Request, Response
-from core.observability.request_scope import ACTOR, LONG_POLL, RequestScope
+from core.observability.audit import AUDIT
+from core.observability.request_scope import ACTOR, LONG_POLL, PARENT, RequestScope
 from core.rpc import queue_wire as wire
 from core.rpc.queue_client import NotSent, internal_call, reply_of
+from proxy.audit import OPERATION
 from queued.peers import Peers
 from queued.service import SERVE_LOCALLY, OwnedElsewhere, QueueService
 from queued.usage import USAGE_PATH, UsageApi
@@ -70,8 +72,18 @@ class QueueServer:
         context.update({"id": head.request_id, "prefix": head.prefix, SERVE_LOCALLY: is_local})
         is_usage = head.api == wire.INTERNAL and head.path.startswith(USAGE_PATH)
         api = self._usage if is_usage else self._apis[head.api]
-        with RequestScope(context, head.peer):
-            response = await self._throttle.metered(api.handle(request, body), self._env.cpu_s)
+        context[PARENT], status = head.parent_id, 0
+        try:
+            with RequestScope(context, head.peer):
+                response = await self._throttle.metered(api.handle(request, body), self._env.cpu_s)
+            status = response.status
+        except OwnedElsewhere:
+            context.pop(OPERATION, None)  # The owner records the event.
+            raise
+        finally:
+            # The relay cannot record this, because a client that hangs up gets no reply.
+            if OPERATION in context:
+                AUDIT.record_request(request, context[OPERATION], status, self._env.wall_us())
         data = response.body
         assert isinstance(data, bytes)
         actor, is_long_poll = context.get(ACTOR), LONG_POLL in context

@@ -16,7 +16,7 @@ from core.errors import Unavailable
 from core.http.client import Reply
 from core.http.message import Request, Response
 from core.installation import Installation
-from core.observability.request_scope import ACTOR, current_request_id
+from core.observability.request_scope import ACTOR, PARENT, current_request_id
 from core.observability.trace import TRACE
 from core.rpc import queue_wire as wire
 from core.rpc.frame import Frame
@@ -78,6 +78,7 @@ class QueueClient:
             request.tls_version,
             request.context.get("id", ""),
             prefix,
+            parent_id=request.context.get(PARENT, ""),
         )
         started_s = asyncio.get_running_loop().time()
         reply, data = await self.exchange(head, body)

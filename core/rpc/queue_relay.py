@@ -59,7 +59,8 @@ async def relay(client: QueueClient, api: str, prefix: str, request: Request) ->
 
 
 async def _read_body(request: Request, reservation: _Reservation) -> bytes:
-    parts, size = [], 0
+    parts: list[bytes] = []
+    size = 0
     while max(size, request.body.length or 0) <= wire.BODY_BYTES_MAX:
         if size > SMALL_BODY_BYTES:
             reservation.grow_to(size)

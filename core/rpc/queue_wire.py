@@ -37,6 +37,7 @@ class CallHead(msgspec.Struct, array_like=True, frozen=True):
     Attributes:
         prefix: The part of the path that selects the API.
         is_forwarded: True if another node's queue daemon sent the call to the project's owner.
+        parent_id: The ID of the console request or stack operation that made the call.
     """
 
     api: str
@@ -50,6 +51,7 @@ class CallHead(msgspec.Struct, array_like=True, frozen=True):
     request_id: str = ""
     prefix: str = ""
     is_forwarded: bool = False
+    parent_id: str = ""
 
 
 class ReplyHead(msgspec.Struct, array_like=True, frozen=True):

@@ -10,6 +10,7 @@ from core.api.query_protocol import QueryFault
 from core.errors import OverQuota, RingstackError
 from core.http.message import Request, Response
 from proxy.authenticator import Authenticator
+from queued.aws import audit
 from queued.aws.accounts import AccountDirectory, Arn, parse_arn
 from queued.aws.authentication import SignatureVerifier
 from queued.aws.authorization import POLICY, Caller, policy_attributes
@@ -98,7 +99,9 @@ class SnsApi:
             if caller is None and action not in _UNSIGNED:
                 caller = await self._verifier.authenticate(request, body)
             _check_action(action)
+            audit.mark_action(request, "sns", action)
             call = await self._resolve(action, form, caller, request.site + prefix)
+            audit.name_resource(request, call.arn)
             project = self._service.project_for(request, call.project_id)
             result = await self._run(request, project, call)
         return xml_response(NAMESPACE, action, result, request.context["id"])

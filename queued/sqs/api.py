@@ -8,6 +8,7 @@ from core.api.query_protocol import QueryFault
 from core.errors import RingstackError
 from core.http.message import Request, Response
 from proxy.authenticator import Authenticator
+from queued.aws import audit
 from queued.aws.accounts import AccountDirectory
 from queued.aws.authentication import SignatureVerifier
 from queued.service import QueueService
@@ -74,6 +75,7 @@ class SqsApi:
             # A receive without WaitTimeSeconds waits as long as its queue specifies.
             may_wait = action == "ReceiveMessage" and parameters.values.get("WaitTimeSeconds") != 0
             with self._service.throttle.admit(caller.project_id, is_long_poll=may_wait):
+                audit.mark_action(request, "sqs", action)
                 parameters.check_names(names)
                 result = await handler(Call(request, caller, parameters, *self._dependencies))
         except RingstackError as error:

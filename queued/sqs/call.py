@@ -8,6 +8,7 @@ from typing import NamedTuple
 from core.api.query_protocol import QueryFault
 from core.http.message import Request
 from proxy.accounts import Accounts
+from queued.aws import audit
 from queued.aws.accounts import AccountDirectory, Arn
 from queued.aws.authorization import Caller, Resource, access_denied, authorize
 from queued.aws.protocol import invalid_value
@@ -105,5 +106,6 @@ class Call(NamedTuple):
     def _target(self, project_id: str, account: str, name: str) -> Target:
         if len(name) > NAME_CHARS_MAX:  # Matching policy patterns takes time for each character.
             raise invalid_value(f"The name of a queue must be 1 to 80 in length, not {len(name)}.")
-        project = self.service.project_for(self.request, project_id)
-        return Target(self.caller, project, Arn("sqs", self.region, account, name))
+        arn = Arn("sqs", self.region, account, name)
+        audit.name_resource(self.request, arn)
+        return Target(self.caller, self.service.project_for(self.request, project_id), arn)

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from core.api.query_protocol import QueryFault
 from core.errors import RingstackError
 from queued.aws.accounts import Arn, parse_arn
+from queued.aws.authorization import POLICY
 from queued.aws.protocol import invalid_value
 from queued.engine import identifiers, messages, queues
 from queued.engine.records import Entry, MoveTask, Queue
@@ -30,6 +31,7 @@ log = logging.getLogger("ringstack.queue")
 RUNNING = "RUNNING"
 RATE_MAX = 500  # Messages per second. It is also the rate of a task that names none.
 STEP_MS = 1000
+POLICY_CHARS_MAX = 1024 * 1024  # Of the queues that one request authorizes. It bounds the duration.
 HISTORY_MAX = 10  # Tasks per queue.
 
 
@@ -81,8 +83,12 @@ def _authorized_targets(
             raise invalid_value("The destination must be another queue of the source's type.")
         return (destination,)
     names = {message.source_queue for message in transaction.index(queue.name).by_sequence.values()}
-    for name in sorted(filter(None, names)):
-        source.sibling(name).check("SendMessage", queues.find(transaction, name))
+    targets = {name: queues.find(transaction, name) for name in sorted(filter(None, names))}
+    policies = (target.attributes.get(POLICY, "") for target in targets.values() if target)
+    if sum(map(len, policies)) > POLICY_CHARS_MAX:
+        raise invalid_value("The policies of the source queues are too large. Set DestinationArn.")
+    for name, record in targets.items():
+        source.sibling(name).check("SendMessage", record)
     return tuple(sorted(names))
 
 

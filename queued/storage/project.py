@@ -310,6 +310,8 @@ class Project:
         return count
 
     def _wake_polls(self, transaction: Transaction, woken: list[_Request]) -> None:
+        cpu_s = self.log.backend.env.cpu_s
+        end_s = cpu_s() + TIME_SLICE_S
         for queue_name, polls in self._polls.items():
             for poll in polls:
                 if not self._should_wake(queue_name, transaction.now_ms):
@@ -318,6 +320,8 @@ class Project:
                     continue
                 poll.run(transaction)
                 woken.append(poll)
+                if cpu_s() >= end_s:
+                    return
                 if poll.is_empty_poll:
                     break
 

@@ -21,9 +21,10 @@ from core.auth.access_rules import permits
 from core.auth.key_scope import STACK_USER_ROLE
 from core.errors import Corrupt, Forbidden, NotFound, OverQuota, Refused, Unavailable
 from core.http.message import Request, Response, with_retry_after
-from core.observability import request_scope
+from core.observability import audit, request_scope
+from core.observability.audit import canonical_path
 from proxy.access.principal import ACCOUNT_PREFIX, Principal
-from proxy.audit import name_account, name_caller
+from proxy.audit import OPERATION, name_account, name_caller
 from proxy.authenticator import Authenticator
 from proxy.authorization import common_context
 from proxy.caller import Identity
@@ -110,6 +111,9 @@ class ZaqarApi:
             handler: Callable[..., Awaitable[Response]] = route.handler
             if route.rule in {PUBLIC, OWN}:
                 return await handler(request)
+            if request.method not in _READ_METHODS and "Message" not in route.rule:
+                event = audit.Operation(SERVICE_TYPE, request.method, canonical_path(request.path))
+                request.context[OPERATION] = event
             return await handler(request, body, variables)
         except Corrupt as error:
             log.error("a Zaqar request failed: %s", error.message)

@@ -24,6 +24,7 @@ class ConsoleQueues(QueueClient):
     """
 
     def __init__(self, env: Env, store: ConsoleObjectStore, region: str) -> None:
+        super().__init__(cast("Any", None))
         self._env, self._store, self._region = env, store, region
         self.service: QueueService | None = None
 

@@ -11,15 +11,17 @@ from urllib.parse import urlencode
 import msgspec
 from msgspec.structs import replace
 
+from apid.operate.activity_text import phrase_of
 from core.auth.access_rules import AccessRule
 from core.http.message import Body, Request, Response
+from core.observability.audit import AUDIT, result_of
 from core.rpc import queue_relay
 from core.rpc import queue_wire as wire
 from core.rpc.queue_client import QueueClient
 from core.rpc.queue_events import POST_PATH, Document, SignedUrl
 from core.timestamps import format_seconds
 from queued.aws.authorization import Resource, Source, may_deliver
-from queued.engine import queues
+from queued.engine import messages, queues
 from queued.main import create_apis
 from queued.peers import Peers
 from queued.server import QueueServer
@@ -301,3 +303,51 @@ def test_relay_bounds_the_unauthenticated_bodies_of_each_address(monkeypatch):
         assert not client.buffered_bytes
 
     virtual_time.run(attack)
+
+
+@with_daemon
+async def test_woken_polls_share_the_time_slice(site):
+    clock, numbers = CpuClock(site), []
+    await create_queue(site.project, "q")
+
+    def costly(transaction) -> list:
+        if received := messages.receive(transaction, queues.get(transaction, "q"), 1, 0):
+            clock.spend(0.5)
+            numbers.append(transaction.number)
+        return received
+
+    polls = asyncio.gather(*(site.project.poll(costly, "q", 20) for _ in range(3)))
+    await asyncio.sleep(1)
+    await send(site.project, "q", "body")
+    assert all(await polls)
+    assert len(set(numbers)) == 3
+
+
+@with_daemon
+async def test_changes_have_audit_events_even_if_the_client_hangs_up(site):
+    summaries = []
+
+    def record(request, operation, status, _) -> None:
+        assert request.context["actor"].user_id == "u"
+        summary = phrase_of(operation._asdict()).summary({}, succeeded=True)
+        summaries.append((summary, result_of(status)))
+
+    with mock.patch.object(AUDIT, "record_request", record):
+        await site.sqs("CreateQueue", QueueName="q")
+        await site.sqs("SendMessage", QueueUrl="q", MessageBody="m")
+        await site.sqs("PurgeQueue", "stranger", QueueUrl=f"http://host/{OWN}/q")
+        await site.sns("CreateTopic", Name="t")
+        await site.sns("Publish", TopicArn=TOPIC, Message="m")
+        await site.send(wire.ZAQAR, "POST", f"{QUEUE}/claims")
+        await site.send(wire.ZAQAR, "PUT", "/v2/queues/z")
+        abandoned = asyncio.create_task(site.sqs("DeleteQueue", QueueUrl="q"))
+        await asyncio.sleep(0)
+        abandoned.cancel()
+        await asyncio.wait([abandoned])
+    assert summaries == [
+        ("Created queue q", "success"),
+        ("Ran PurgeQueue q", "denied"),
+        ("Created topic t", "success"),
+        ("Updated queue z", "success"),
+        ("Deleted queue q", "interrupted"),
+    ]
