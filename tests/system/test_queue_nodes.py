@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +19,7 @@ from cli.object_client.connection import Failed
 from core.errors import Refused
 from sim.chaos.cluster import LiveCluster
 from sim.chaos.node import OBJECT_PORT
+from tests.support import load_clock
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -123,11 +123,11 @@ class Load:
 
     async def wait_until(self, condition) -> float:
         """Return the seconds until a condition holds."""
-        began = time.monotonic()
+        began = load_clock.now_s()
         while not condition():
-            assert time.monotonic() - began < PROGRESS_TIMEOUT_S, self.errors
+            assert load_clock.now_s() - began < PROGRESS_TIMEOUT_S, self.errors
             await asyncio.sleep(0.05)
-        return time.monotonic() - began
+        return load_clock.now_s() - began
 
     async def wait_for_progress(self, count: int) -> float:
         """Wait until each reachable node has served sends and deletes for both queues."""

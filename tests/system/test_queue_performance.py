@@ -19,6 +19,7 @@ from core.rpc.queue_wire import ACCOUNT
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from store.record import ListQuery
+from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
 from volume.objects import StoreObjects
 
@@ -126,22 +127,22 @@ def test_backlog_restarts_within_5_s_and_frees_its_space(cloud: RunningCloud) ->
 
         await asyncio.gather(*(fill() for _ in range(CLIENTS)))
         pid = cloud.pid("queued")
-        began = time.perf_counter()
+        began = load_clock.now_s()
         kill(pid)
         wait_for_exit(pid)
         await asyncio.sleep(0.05)  # Lets the proxy notice the closed connection.
         await client.consume(url)
-        restart_s = time.perf_counter() - began
+        restart_s = load_clock.now_s() - began
         full_bytes = await stored_bytes(cloud)
         print(f"restart with {BACKLOG} messages in {full_bytes} bytes: {restart_s:.1f} s")
         assert restart_s < 5
         assert full_bytes > BACKLOG * queues.BODY_BYTES
         await asyncio.gather(*(drain() for _ in range(CLIENTS)))
-        began = time.perf_counter()
+        began = load_clock.now_s()
         while (size := await stored_bytes(cloud)) > full_bytes / 1000:
-            assert time.perf_counter() - began < CLEANUP_TIMEOUT_S, size
+            assert load_clock.now_s() - began < CLEANUP_TIMEOUT_S, size
             await asyncio.sleep(1)
-        print(f"{size} bytes remain {time.perf_counter() - began:.0f} s after the last delete")
+        print(f"{size} bytes remain {load_clock.now_s() - began:.0f} s after the last delete")
 
     with_queue(cloud, backlog)
 
