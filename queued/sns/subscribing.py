@@ -224,7 +224,7 @@ def _store_unless_equal(
     for existing in topics.subscriptions_of(transaction, topic):
         if existing.endpoint != requested.endpoint:
             continue
-        # The ARN of a subscription would let a stranger end it with an unsigned request.
+        # The ARN of a subscription would let another project end it with an unsigned request.
         is_owner = requested.owner in {existing.owner, call.arn.account}
         if not is_owner and not requested.confirmed:
             raise authorization.access_denied(call.user, "sns:Subscribe", str(call.arn))
