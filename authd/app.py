@@ -17,7 +17,7 @@ from authd.bootstrap import (
 from authd.default_endpoints import OBJECT_PATH
 from authd.federation.oidc import OpenIdConnect
 from authd.identity.password import Hasher
-from authd.identity_api import IdentityAPI
+from authd.identity_api import IdentityAPI, on_project_deleted
 from authd.login.known_addresses import KnownAddresses
 from authd.migrations import SCHEMA
 from authd.resources import RESOURCES
@@ -131,7 +131,9 @@ async def open_service(context: ServiceContext) -> Service:
         await update_endpoint_address(service, plan, context.config.former)
     if service.node_config is not None:
         await mark_default_endpoints(service, plan, service.node_config)
-    context.provide(IdentityAPI, IdentityAPI(service))
+    identity = IdentityAPI(service)
+    on_project_deleted(context.database, identity.stack_users.on_project_deleted)
+    context.provide(IdentityAPI, identity)
     return service
 
 

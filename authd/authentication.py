@@ -2,6 +2,7 @@
 
 The cloud's daemons send no token, because their connection is already authenticated. A token from
 an application credential with access rules is valid only for the requests that those rules allow.
+A stack user (`authd.stack_users`) may only validate its token here.
 """
 
 from __future__ import annotations
@@ -9,10 +10,11 @@ from __future__ import annotations
 from authd.credential import application_credentials
 from authd.service import Service
 from core.api.app import Authenticate
-from core.api.fault import unauthorized
+from core.api.fault import forbidden, unauthorized
 from core.auth.access_rules import AccessRule, permits
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
+from core.auth.key_scope import STACK_USER_DOMAIN_ID
 from core.errors import Refused
 from core.http.server import Request
 from core.rpc.service_server import caller_of
@@ -60,6 +62,10 @@ def authenticator(service: Service, service_type: str, prefix: str) -> Authentic
             identity = verifier.verify(token, limited=True)
         except Refused:
             raise unauthorized() from None
+        if identity.user_domain_id == STACK_USER_DOMAIN_ID:
+            operation = (service_type, request.method, request.path.removeprefix(prefix))
+            if operation != VALIDATE_TOKEN_OPERATION:
+                raise forbidden("A stack user may only use the queue of its resource.")
         if identity.access_limited:
             rules = await rules_of(identity.application_credential_id)
             path = request.path.removeprefix(prefix)

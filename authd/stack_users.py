@@ -1,7 +1,9 @@
 """Users with which the guests of stacks log in to Zaqar, as in Heat's stack user domain.
 
 Each project has one companion project in the domain `heat`. A stack user has only the role
-`heat_stack_user` on the companion project, and no role on the stack's own project.
+`heat_stack_user` on the companion project, and no role on the stack's own project. Some APIs
+accept any authenticated user, so the token authenticators also confine the users of this domain to
+Zaqar. They recognize the domain by its fixed ID, because an unscoped token has no roles.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ from authd.assignment import grants, roles
 from authd.identity import users
 from authd.resource import domains, projects
 from authd.service import Service
-from core.auth.key_scope import STACK_USER_ROLE
+from core.auth.key_scope import STACK_USER_DOMAIN_ID, STACK_USER_ROLE
 from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
@@ -49,12 +51,19 @@ class StackUsers:
             if len(await _user_ids(db, project_id)) >= USERS_MAX:
                 text = f"a project may have at most {USERS_MAX} resources with a Zaqar transport"
                 raise Refused("RequestLimitExceeded", text)
-            domain_id = await self._domain_id(db)
+            await projects.get(db, project_id)  # Nothing would clean up after a deleted project.
+            domain_id = await _ensure_domain(db)
             if await rows.by_id(db, projects.TABLE, companion_id) is None:
                 await projects.create(db, projects.new_row(companion_id, domain_id, project_id))
             user = users.new_row(user_id, domain_id, user_id, service.now_us())
             user["default_project_id"] = companion_id
-            user["options"] = {"ignore_password_expiry": True, "ignore_user_inactivity": True}
+            user["options"] = {
+                "ignore_password_expiry": True,
+                "ignore_user_inactivity": True,
+                # The password is random, and a lockout would let any reader block the guest.
+                "ignore_lockout_failure_attempts": True,
+                "lock_password": True,
+            }
             await users.create(db, user)
             await users.set_password(
                 db, user_id, hashed, now_us=service.now_us(), self_service=False
@@ -68,13 +77,16 @@ class StackUsers:
             if (user := await rows.by_id(db, users.TABLE, user_id)) is not None:
                 await users.delete(db, user, self._service.now_us())
 
-    async def _domain_id(self, db: Connection) -> str:
-        domain = await domains.get_by_name(db, DOMAIN_NAME)
-        if domain is None:
-            description = "Users of the guests of stacks"
-            domain = domains.new_row(self._new_id(), DOMAIN_NAME, description)
-            await domains.create(db, domain)
-        return domain["id"]
+    async def on_project_deleted(self, db: Connection, project_id: str) -> None:
+        """Delete a project's stack users and its companion project.
+
+        The hooks of the services that open later also receive the companion project.
+        """
+        now_us = self._service.now_us()
+        for user_id in await _user_ids(db, project_id):
+            await users.delete(db, await users.get(db, user_id), now_us)
+        if companion := await rows.by_id(db, projects.TABLE, companion_project_id(project_id)):
+            await projects.delete(db, companion, now_us)
 
     async def _role_id(self, db: Connection) -> str:
         role = await roles.get_by_name(db, "", STACK_USER_ROLE)
@@ -94,7 +106,20 @@ class StackUsers:
         return self._service.env.random_bytes(16).hex()
 
 
+async def _ensure_domain(db: Connection) -> str:
+    """Create the domain unless it exists, and return its ID.
+
+    Another domain named `heat` is never used, because its managers could reset the passwords.
+    """
+    if await rows.by_id(db, domains.TABLE, STACK_USER_DOMAIN_ID) is None:
+        name = STACK_USER_DOMAIN_ID if await domains.get_by_name(db, DOMAIN_NAME) else DOMAIN_NAME
+        description = "Users of the guests of stacks"
+        await domains.create(db, domains.new_row(STACK_USER_DOMAIN_ID, name, description))
+    return STACK_USER_DOMAIN_ID
+
+
 async def _user_ids(db: Connection, project_id: str) -> list[str]:
     user = users.TABLE.c
     in_companion = user.default_project_id == companion_project_id(project_id)
-    return await rows.fetch_values(db, sa.select(user.id).where(in_companion, user.name == user.id))
+    is_stack_user = user.domain_id == STACK_USER_DOMAIN_ID, user.name == user.id
+    return await rows.fetch_values(db, sa.select(user.id).where(in_companion, *is_stack_user))

@@ -10,16 +10,20 @@ from __future__ import annotations
 from functools import partial
 from typing import NamedTuple, Protocol
 
-from core.auth.access_rules import permits
+from core.auth.access_rules import AccessRule, permits
 from core.auth.identity_client import IdentityLink
 from core.auth.identity_wire import KeyReply, PrincipalName
-from core.auth.key_scope import buckets_in
+from core.auth.key_scope import STACK_USER_DOMAIN_ID, buckets_in
 from proxy.access.principal import ACCOUNT_PREFIX, PrincipalIds
 from proxy.accounts import Accounts
 from proxy.caller import NO_IAM_ATTRIBUTES, AccessKey, IamAttributes, Identity, caller_of
 
 SERVICE_TYPE = "object-store"
 CONVERTED_MAX = 1024
+# Zaqar restricts a stack user further, to one queue. S3, SQS and SNS reject any token with rules.
+STACK_USER_RULES = tuple(
+    AccessRule("messaging", method, "/**") for method in ("GET", "POST", "PUT", "DELETE")
+)
 
 
 class Login(NamedTuple):
@@ -68,12 +72,15 @@ class RpcAuthenticator:
         """Verify a token locally and return the caller's identity.
 
         If the token's application credential has access rules, the rules may have to be fetched
-        from the identity service.
+        from the identity service. A stack user has fixed rules, which allow only Zaqar.
         """
         identity = self._link.verify(token)
-        if not identity.access_limited:
+        if identity.user_domain_id == STACK_USER_DOMAIN_ID:
+            rules = STACK_USER_RULES
+        elif identity.access_limited:
+            rules = await self._link.access_rules(identity.application_credential_id)
+        else:
             return caller_of(identity)
-        rules = await self._link.access_rules(identity.application_credential_id)
         return caller_of(identity)._replace(
             access_rules_allow=partial(permits, rules, SERVICE_TYPE), access_rules=rules
         )

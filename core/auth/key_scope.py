@@ -14,6 +14,7 @@ OPERATOR_ROLES = frozenset({"admin", "manager", "member", "swiftoperator"})
 READER_ROLES = frozenset({"reader"})
 MEMBER_ROLES = OPERATOR_ROLES - {"swiftoperator"}  # These may also use queues and topics.
 STACK_USER_ROLE = "heat_stack_user"  # See `authd.stack_users`.
+STACK_USER_DOMAIN_ID = "ringstack-stack-users"
 
 _ARN_PREFIX = "arn:aws:s3:::"
 _READ_ACTIONS = ("s3:Get*", "s3:List*")

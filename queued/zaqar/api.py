@@ -82,6 +82,8 @@ _UNSUPPORTED = {
 _PROJECT_ID = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _ACCEPTS_JSON = re.compile(r"application/json|application/\*|\*/\*")
 _STACK_USER_ACTIONS = frozenset({"SendMessage", "ReceiveMessage", "DeleteMessage"})
+# The stack users of a project share one quota, so one guest must not be able to exhaust it.
+STACK_USER_MESSAGES_MAX, STACK_USER_BYTES_MAX = 400, 2**20
 _READ_METHODS = frozenset({"GET", "HEAD"})
 
 
@@ -221,7 +223,10 @@ class ZaqarApi:
                 if call.name and queues.find(transaction, call.name) is None:
                     metadata.check_name(call.name)
                 call.authorize(transaction, action, call.name)
-                return operation(transaction, call)
+                reply = operation(transaction, call)
+                if action == "SendMessage" and signature is None and not identity.is_member:
+                    _check_stack_user_limits(transaction, call.name)
+                return reply
 
             project = self._service.project_for(request, project_id)
             return await _respond(project, await project.run(authorized))
@@ -292,6 +297,17 @@ def error_response(error: Refused | Unavailable) -> Response:
     title = error.heading if isinstance(error, ZaqarError) else f"{error.status} {error.title}"
     body = msgspec.json.encode({"title": title, "description": error.message})
     return with_retry_after(Response(error.status, [JSON, *error.headers], body))
+
+
+def _check_stack_user_limits(transaction: Transaction, name: str) -> None:
+    index = transaction.index(name)
+    if sum(index.counts) > STACK_USER_MESSAGES_MAX or index.size_bytes > STACK_USER_BYTES_MAX:
+        raise ZaqarError(
+            403,
+            "Quota exceeded",
+            f"The queue of a stack user may hold at most {STACK_USER_MESSAGES_MAX} messages and "
+            f"{STACK_USER_BYTES_MAX} bytes.",
+        )
 
 
 def _raw_path(request: Request) -> str:

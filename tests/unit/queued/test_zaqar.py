@@ -385,6 +385,19 @@ async def test_a_queue_policy_denies_the_equivalent_operations(site):
         assert await site.status(method, f"{QUEUE}/{suffix}", body) == 403, suffix
 
 
+@simulated
+async def test_a_stack_user_cannot_exhaust_the_shared_quota(site):
+    site.authenticator.callers["guest"] = caller("p", "heat_stack_user")
+
+    async def post(*bodies, queue="u") -> int:
+        document = {"messages": [{"body": body} for body in bodies]}
+        return await site.status("POST", f"/v2/queues/{queue}/messages", document, "guest")
+
+    assert (await post(*range(401)), await post(1, queue="q")) == (403, 403)
+    assert [await post("a" * 250_000) for _ in range(5)] == [201] * 4 + [403]
+    assert len(await site.listed(queue="/v2/queues/u")) == 4
+
+
 def test_the_conformance_page_lists_every_operation():
     listed = set()
     for methods, path, action in re.findall(
