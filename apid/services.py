@@ -54,7 +54,7 @@ class ServiceEntry(NamedTuple):
 SERVICES = (
     ServiceEntry("identity", "authd", optional=False, version_table="identity_version"),
     ServiceEntry("iam", "apid.iam", optional=False),
-    ServiceEntry("messaging", "apid.messaging", daemon="queued"),
+    ServiceEntry("messaging", "apid.messaging", daemon="queued", version_table="messaging_version"),
     ServiceEntry("image", "imaged", version_table="image_version"),
     ServiceEntry(
         "block-storage",

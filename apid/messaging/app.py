@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from apid.messaging.migrations import SCHEMA
 from apid.messaging.service import POLICY, QUOTAS_PATH, Messaging
 from authd.identity_api import on_project_deleted
 from core.api.app import App, Authenticate, uuid_text
@@ -57,7 +58,9 @@ class MessagingApi(ApiDefinition[Messaging]):
 async def open_service(context: ServiceContext) -> Messaging:
     """Create the service's state, and mount the relays for SQS and SNS."""
     client, store = context.find(QueueClient), context.find(Store)
-    service = Messaging(context.env, context.policy(POLICY), context.config.queue, client, store)
+    service = Messaging(
+        context.env, context.database, context.policy(POLICY), context.config.queue, client, store
+    )
     for api in (queue_wire.SQS, queue_wire.SNS):
         context.handlers[f"/{api}"] = partial(relay_request, service, api, f"/{api}")
     on_project_deleted(context.database, service.on_project_deleted)
@@ -67,4 +70,4 @@ async def open_service(context: ServiceContext) -> Messaging:
 API = MessagingApi(
     PREFIX, POLICY, Messaging.routes, [CatalogEntry("messaging", "zaqar")], app_class=MessagingApp
 )
-DEFINITION = ServiceDefinition(open_service, [API], loops=[Messaging.clean_up_forever])
+DEFINITION = ServiceDefinition(open_service, [API], SCHEMA, loops=[Messaging.clean_up_forever])

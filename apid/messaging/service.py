@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from dataclasses import dataclass, field
-from functools import partial
 from typing import TypedDict
 
 import msgspec
+import sqlalchemy as sa
 
+from apid.messaging.tables import deleted_project
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.fields import Identifier, QuotaLimit
@@ -22,7 +24,8 @@ from core.json_types import JsonObject
 from core.rpc import queue_wire
 from core.rpc.queue_client import NotSent, QueueClient
 from core.settings.queue import QueueSettings
-from core.sql.database import Connection, after_commit
+from core.sql import rows
+from core.sql.database import Connection, Database, after_commit
 from store.contract import Store
 
 log = logging.getLogger("ringstack.queue")
@@ -30,6 +33,7 @@ log = logging.getLogger("ringstack.queue")
 QUOTAS_PATH = "/v2/quotas"
 RESOURCES = ("queues", "topics", "subscriptions", "messages", "message_bytes")
 CLEANUP_RETRY_S = 30.0
+CLEANUP_INTERVAL_S = 600.0  # For deletions that the API process of another node left unfinished.
 ADMIN = "rule:context_is_admin"
 RULES = (
     Rule("context_is_admin", "role:admin"),
@@ -51,11 +55,12 @@ class Messaging:
     """The state of the service. The simulator has neither a queue daemon nor a store."""
 
     env: Env
+    database: Database
     policy: Policy
     settings: QueueSettings
     client: QueueClient | None
     store: Store | None
-    _deleted_projects: asyncio.Queue[str] = field(default_factory=asyncio.Queue)
+    _has_work: asyncio.Event = field(default_factory=asyncio.Event)
 
     def routes(self) -> list[Route]:
         """Return the quota routes. As in Nova, the project need not exist."""
@@ -89,21 +94,44 @@ class Messaging:
             await self._call("PUT", project_id, dict.fromkeys(RESOURCES))
 
     async def on_project_deleted(self, db: Connection, project_id: str) -> None:
-        """Schedule the deletion of a project's queues and topics."""
-        schedule = partial(self._deleted_projects.put_nowait, project_id)
-        after_commit(db, f"queues of {project_id}", schedule)
+        """Record that a project's queues and topics must be deleted.
+
+        Only this record causes a deletion. A project that is merely missing from the database, as
+        after the restore of an older backup, keeps its queues.
+        """
+        if await rows.by_id(db, deleted_project, project_id) is None:
+            await rows.insert(db, deleted_project, {"id": project_id})
+        after_commit(db, "queues of deleted projects", self._has_work.set)
 
     async def clean_up_forever(self) -> None:
-        """Delete the queues and topics of deleted projects, retrying until that succeeds."""
+        """Run `clean_up` at the start, after each project deletion and periodically."""
         while True:
-            project_id = await self._deleted_projects.get()
+            self._has_work.clear()
+            try:
+                is_done = await self.clean_up()
+            except (RingstackError, sa.exc.SQLAlchemyError) as error:
+                log.warning("could not access the list of deleted projects: %s", error)
+                is_done = False
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CLEANUP_INTERVAL_S if is_done else CLEANUP_RETRY_S):
+                    await self._has_work.wait()
+
+    async def clean_up(self) -> bool:
+        """Delete the queues and topics of deleted projects, and return True if none remain."""
+        async with self.database.read() as db:
+            project_ids = await rows.fetch_values(db, sa.select(deleted_project.c.id))
+        is_done = True
+        for project_id in project_ids:
             try:
                 if await self._has_log(project_id):
                     await self._call("DELETE", project_id)
             except RingstackError as error:
                 log.warning("could not delete the queues of project %s: %s", project_id, error)
-                self._deleted_projects.put_nowait(project_id)
-                await asyncio.sleep(CLEANUP_RETRY_S)
+                is_done = False
+            else:
+                async with self.database.write() as db:
+                    await rows.delete(db, deleted_project, deleted_project.c.id == project_id)
+        return is_done
 
     async def _has_log(self, project_id: str) -> bool:
         """Return True if a project has used the service. This does not start the daemon."""
