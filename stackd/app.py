@@ -9,10 +9,12 @@ from core.api import query_protocol
 from core.api.app import ApiConventions, Authenticate
 from core.api.route import PUBLIC, Route
 from core.api.signed_query import signed_query_authenticator
+from core.format_record import is_active
 from core.http.client import Client
 from core.installation import api_url, identity_url, local_url, object_url
 from core.rpc.link import split_host
 from core.rpc.mtls import Trust
+from core.rpc.queue_client import QueueClient
 from core.service.context import CatalogEntry, ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
 from stackd.api.configs import Configs
@@ -26,7 +28,7 @@ from stackd.api.view import with_masked_credentials
 from stackd.cloudformation.api import FORM_BYTES_MAX, NAMESPACE, CloudFormation
 from stackd.containers import Containers
 from stackd.fault import error_response
-from stackd.messaging import Messaging
+from stackd.messaging import SHARED_FORMAT, DaemonClient, Messaging
 from stackd.migrations import SCHEMA
 from stackd.rules import POLICY
 from stackd.service import Service
@@ -63,14 +65,15 @@ async def open_service(context: ServiceContext) -> Service:
         object_url(config),
         partial(_hosts_of, Trust(context.installation.identity)) if has_peers else tuple,
     )
-    iam = context.require(IamActions)
+    iam, queues = context.require(IamActions), context.find(QueueClient)
     messaging = Messaging(
-        None if "messaging" in config.without else Client(local_url(config, config.api_port)),
+        None if queues is None else DaemonClient(queues, api_url(config)),
         identity.issue_token,
         identity.account_number_of,
         identity.stack_users,
         api_url(config),
         f"{identity_url(config)}/v3",
+        partial(is_active, context.installation, SHARED_FORMAT),
     )
     return context.create(
         Service, POLICY, context.apps, roles_of, containers, iam, messaging, config.region

@@ -5,21 +5,57 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
 from authd.stack_users import StackUsers
 from core.errors import Conflict, NotFound, Refused, RingstackError, Unavailable
 from core.http.client import Reply
+from core.http.message import Request
+from core.observability.request_scope import current_request_id
+from core.rpc import queue_wire
+from core.rpc.queue_client import QueueClient
 from stackd.containers import HttpClient, Owner, TokenOf
 
 ZAQAR = "/messaging/v2"
+SHARED_FORMAT = 5  # Older nodes lack the resource types, and do not confine stack users.
+OLD_FORMAT = (
+    f"Queues and topics need shared format {SHARED_FORMAT}. The operator must finish upgrading "
+    "all nodes."
+)
+API_BY_PREFIX = {"/messaging": queue_wire.ZAQAR, "/sqs": queue_wire.SQS, "/sns": queue_wire.SNS}
 # Zaqar hides a client's own messages unless it sends `echo=true`.
 CLIENT_ID = "7f0c5a52-3b1e-4c7d-9a66-5d8e2f41b903"
 JSON_PATCH = "application/openstack-messaging-v2.0-json-patch"
 OWNER_KEY = "_stack_resource"  # The metadata key that marks a Zaqar queue as created by a stack.
 MISSING_CODES = frozenset({"QueueDoesNotExist", "NotFound", "ResourceNotFound"})
+
+
+@dataclass(frozen=True)
+class DaemonClient:
+    """A client that passes requests to the queue daemon as if they had arrived at `api_url`.
+
+    SNS derives the links in its notifications from the scheme and the host of a request.
+    """
+
+    client: QueueClient
+    api_url: str
+
+    async def call(
+        self, method: str, path: str, body: Any = None, *, headers: dict[str, str] | None = None
+    ) -> Reply:
+        """Send one request to the API that the first part of the path selects."""
+        site, (path, _, query) = urlsplit(self.api_url), path.partition("?")
+        fields = {"Host": site.netloc, **(headers or {})}
+        encoded = {name.lower().encode(): value.encode() for name, value in fields.items()}
+        request, prefix = Request(method, path, query, encoded), "/" + path.split("/")[1]
+        request.scheme, request.peer = site.scheme, "127.0.0.1"
+        request.context["id"] = current_request_id()
+        response = await self.client.relay(API_BY_PREFIX[prefix], request, body or b"", prefix)
+        assert isinstance(response.body, bytes)
+        reply_headers = {name.lower(): value for name, value in response.headers}
+        return Reply(response.status, reply_headers, response.body)
 
 
 @dataclass(frozen=True)
@@ -30,12 +66,13 @@ class Messaging:
     and Refused otherwise.
     """
 
-    client: HttpClient | None  # For the API port. None if the queue service is disabled.
+    client: HttpClient | None  # None if the queue service is disabled.
     token_of: TokenOf
     account_of: Callable[[str], Awaitable[str]]  # Returns a project's twelve-digit AWS account.
     users: StackUsers
     api_url: str  # The public URL of the API port.
     identity_url: str
+    is_format_active: Callable[[], bool] = lambda: True  # Tests `SHARED_FORMAT`.
 
     async def zaqar(self, owner: Owner, method: str, path: str, body: Any = None) -> Any:
         """Call Zaqar below `/v2/queues`, and return the JSON response or None."""
@@ -79,9 +116,11 @@ class Messaging:
         raise _error(reply, error.get("Message"), is_missing=error.get("Code") in MISSING_CODES)
 
     def require_enabled(self) -> HttpClient:
-        """Return the HTTP client. Raises Refused if the queue service is disabled."""
+        """Return the HTTP client. Raises Refused if the queue service cannot be used."""
         if self.client is None:
             raise Refused("Disabled", "The messaging service is disabled.")
+        if not self.is_format_active():
+            raise Refused("OldFormat", OLD_FORMAT)
         return self.client
 
     async def _call(

@@ -29,6 +29,7 @@ from stackd.resources.base import (
 from stackd.resources.queue_resource import (
     QueueResource,
     SubscriptionResource,
+    is_left_by_failed_creation,
     record_dropped,
     unique_name,
 )
@@ -147,6 +148,9 @@ class TaggedResource(QueueResource):
         tags[OWNER_TAG] = str(context.data.get("mark"))
         try:
             current = await self.tags(context)
+            if await is_left_by_failed_creation(context, current.get(OWNER_TAG)):
+                await self.delete(context)
+                return False
         except NotFound:
             if context.row["action"] != stacks.CREATE:
                 raise

@@ -11,8 +11,43 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from core.errors import Refused
-from stackd.db.stacks import ADOPT, CHECK, COMPLETE, CREATE, FAILED
+from core.sql import rows
+from stackd.db.stacks import ADOPT, CHECK, COMPLETE, CREATE, FAILED, RESOURCES
 from stackd.resources.base import ResourceContext, ResourceType
+
+_TYPE_PREFIXES = ("OS::Zaqar::", "AWS::SQS::", "AWS::SNS::")
+_TRANSPORTS = {"signal_transport": "ZAQAR_SIGNAL", "software_config_transport": "ZAQAR_MESSAGE"}
+_PROPERTIES = ("NotificationConfiguration", "alarm_queues", "ok_queues", "insufficient_data_queues")
+
+
+def uses_queues(type_name: str, properties: Mapping[str, Any]) -> bool:
+    """Return True if a resource of any type needs the queue service."""
+    return (
+        type_name.startswith(_TYPE_PREFIXES)
+        or any(properties.get(name) == value for name, value in _TRANSPORTS.items())
+        or any(isinstance(properties.get(name), list | dict) for name in _PROPERTIES)
+    )
+
+
+async def is_left_by_failed_creation(context: ResourceContext, mark: object) -> bool:
+    """Return True if a new resource may delete the queue or topic that has this mark.
+
+    That is the case if the stack created it for a resource that never completed. The engine deletes
+    such a resource only after its replacement exists, but both need the same name.
+    """
+    if context.row["action"] != CREATE or not isinstance(mark, str):
+        return False
+    async with context.service.database.read() as db:
+        failed = await rows.filter_by(
+            db, RESOURCES, stack_id=context.stack["id"], action=CREATE, status=FAILED
+        )
+    # A resource that failed in this operation keeps its name, or a duplicate would hide the error.
+    return any(
+        (row["id"], row["physical_id"]) == (mark, context.id)
+        and row["revision"] != context.stack["revision"]
+        and row["deletion_policy"] != "Retain"
+        for row in failed
+    )
 
 
 def unique_name(context: ResourceContext) -> str:

@@ -21,6 +21,7 @@ from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, 
 from stackd.resources.queue_resource import (
     QueueResource,
     SubscriptionResource,
+    is_left_by_failed_creation,
     record_dropped,
     unique_name,
 )
@@ -74,6 +75,9 @@ class Queue(QueueResource):
         if context.row["action"] != ADOPT:
             await _call(context, "PUT", path, desired)  # An existing queue does not change.
         current = await self._metadata(context)
+        if await is_left_by_failed_creation(context, current.get(OWNER_KEY)):
+            await _call(context, "DELETE", path)
+            return False
         # An event sink of this stack may have created the queue, with the stack's ID as its mark.
         if mark is None or current.get(OWNER_KEY) not in (mark, context.stack["id"]):
             raise Refused("Exists", f"queue {context.id} already exists")

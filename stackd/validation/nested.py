@@ -15,8 +15,10 @@ import msgspec
 from core.errors import Refused
 from stackd.db import stacks
 from stackd.fault import TemplateFault
+from stackd.messaging import OLD_FORMAT
 from stackd.resources.base import ResourceContext
 from stackd.resources.nested import NestedStack, TemplateResource
+from stackd.resources.queue_resource import uses_queues
 from stackd.resources.registry import resolve_resource, resource_type_of, validate_resources
 from stackd.service import Service
 from stackd.tables.documents import StoredDefinition
@@ -99,6 +101,17 @@ def _nested_resources(
         yield path, resource_type, ResourceContext(service, stack, row, properties)
 
 
+def _reject_queues(resolved: ResolvedTemplate) -> None:
+    """Raise TemplateFault if a stack needs the queue service, which an older node lacks."""
+    if resolved.environment.event_sinks:
+        raise TemplateFault(OLD_FORMAT, "environment.event_sinks", kind="NotSupported")
+    resolved.reset_budget(resolved.evaluate)
+    for name in resolved.resources:
+        type_name, _, properties = resolve_resource(resolved, name)
+        if uses_queues(type_name, properties):
+            raise TemplateFault(OLD_FORMAT, f"resources.{name}", kind="NotSupported")
+
+
 class _TreeValidator:
     def __init__(self, service: Service, stack: StackRow) -> None:
         self._service, self._files = service, stack["definition"]["files"]
@@ -113,6 +126,8 @@ class _TreeValidator:
         """Validate a stack recursively, raising TemplateFault for the first error."""
         validate_resources(resolved, is_nested=bool(depth))
         self._chars_left -= resolved.output_size if depth else 0
+        if not self._service.messaging.is_format_active():
+            _reject_queues(resolved)
         for path, resource_type, context in _nested_resources(self._service, stack, resolved):
             try:
                 self._check_nested(resource_type, context, depth + 1)

@@ -13,6 +13,7 @@ import pytest
 from keystoneauth1.identity import v3
 from keystoneauth1.session import Session
 
+from authd.stack_users import companion_project_id
 from tests.support import load_clock
 from tests.support.orchestration_harness import resource, template_of
 from tests.support.running_cloud import RunningCloud
@@ -120,7 +121,7 @@ def test_stack_user_can_use_only_its_own_queue(cloud: RunningCloud) -> None:
         ("messaging", "GET", f"/v2/queues/{other['queue_id']}/messages"),
         ("messaging", "GET", "/v2/queues"),
         ("messaging", "POST", f"/v2/queues/{guest_login['queue_id']}/subscriptions", {}),
-        ("object-store", "PUT", "/container"),
+        ("network", "GET", "/v2.0/networks"),
         ("orchestration", "POST", "/stacks", {"stack_name": "a", "template": template}),
         ("network", "POST", "/v2.0/networks", {"network": {}}),
         ("block-storage", "POST", "/volumes", {"volume": {"size": 1}}),
@@ -135,6 +136,7 @@ def test_stack_user_can_use_only_its_own_queue(cloud: RunningCloud) -> None:
         ("metric", "POST", "/v1/metric", {"archive_policy_name": "low"}),
     )
     assert [request[:3] for request in denied if status(*request) != 403] == []
+    assert status("object-store", "PUT", "/container") == 401
 
     # S3 accepts a token only for the notification configuration, with the token's permissions.
     aws_client(cloud, "s3").create_bucket(Bucket="private")
@@ -146,3 +148,23 @@ def test_stack_user_can_use_only_its_own_queue(cloud: RunningCloud) -> None:
     ):
         assert session.put(bucket + query, data=empty, raise_exc=False).status_code == expected
     aws_client(cloud, "s3").delete_bucket(Bucket="private")
+
+    # Deleting a project deletes its companion project, with the queues of its stack users.
+    projects = f"{login['auth_url']}/projects"
+    project_id = admin.post(projects, json={"project": {"name": "gone"}}).json()["project"]["id"]
+    (role,) = admin.get(f"{login['auth_url']}/roles?name=member").json()["roles"]
+    admin.put(f"{projects}/{project_id}/users/{admin.get_user_id()}/roles/{role['id']}")
+    member = Session(v3.Password(**names, user_domain_name="Default", project_id=project_id))
+    stacks = f"{member.get_endpoint(service_type='orchestration')}/stacks"
+    member.post(stacks, json={"stack_name": "signals", "template": template})
+    messaging = admin.get_endpoint(service_type="messaging")
+    quotas = f"{messaging}/v2/quotas/{companion_project_id(project_id)}"
+
+    def wait_for_queues(count: int) -> None:
+        deadline = load_clock.now_s() + 60
+        while admin.get(quotas).json()["quotas"]["queues"]["in_use"] != count:
+            assert load_clock.now_s() < deadline
+
+    wait_for_queues(2)
+    admin.delete(f"{projects}/{project_id}")
+    wait_for_queues(0)

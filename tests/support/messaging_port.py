@@ -7,11 +7,12 @@ from typing import Any
 
 from core.env import Env
 from core.http.client import Reply
-from core.http.message import Request
+from core.http.message import Request, Response
 from proxy.caller import Identity
 from queued.sns.api import SnsApi
 from queued.sqs.api import SqsApi
 from queued.zaqar.api import ZaqarApi
+from stackd.messaging import DaemonClient
 from tests.support.queue_engine import QueueRing
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 
@@ -52,19 +53,23 @@ class MessagingPort:
         self, method: str, path: str, body: Any = None, *, headers: dict[str, str] | None = None
     ) -> Reply:
         """Send one request to the API that the first part of the path selects."""
+        client = DaemonClient(self, "https://cloud.test:5000")
+        reply = await client.call(method, path, body, headers=headers)
+        self.after_call((method, path.partition("?")[0], (headers or {}).get("X-Amz-Target"), body))
+        return reply
+
+    async def relay(self, api: str, request: Request, body: bytes, prefix: str) -> Response:
+        """Serve a request, like `core.rpc.queue_client.QueueClient.relay`."""
         if not self._apis:
             self._service = QueueRing(self._env).daemon()
-            classes = {"/messaging": ZaqarApi, "/sqs": SqsApi, "/sns": SnsApi}
+            classes = {"zaqar": ZaqarApi, "sqs": SqsApi, "sns": SnsApi}
             self._apis = {
-                prefix: api(self._service, self._authenticator, "RegionOne")
-                for prefix, api in classes.items()
+                name: api_class(self._service, self._authenticator, "RegionOne")
+                for name, api_class in classes.items()
             }
-        path, _, query = path.partition("?")
-        headers = {"Host": "cloud.test:5000", **(headers or {})}
-        encoded = {name.lower().encode(): value.encode() for name, value in headers.items()}
-        request = Request(method, path, query, encoded)
-        request.context |= {"id": "req-1", "prefix": "/" + path.split("/")[1]}
-        response = await self._apis[request.context["prefix"]].handle(request, body or b"")
-        self.after_call((method, path, headers.get("X-Amz-Target"), body))
-        reply_headers = {name.lower(): value for name, value in response.headers}
-        return Reply(response.status, reply_headers, response.body)
+        request.context["prefix"] = prefix
+        return await self._apis[api].handle(request, body)
+
+    def subscriptions(self, project_id: str) -> list[Any]:
+        """Return the stored subscriptions of a project."""
+        return list(self._service.project(project_id).log.state.subscriptions.values())

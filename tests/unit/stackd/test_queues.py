@@ -233,3 +233,35 @@ def test_guest_signals_and_receives_deployments_through_zaqar(
     assert site.delete() == "DELETE_COMPLETE"
     assert site.run(messaging.users.user_ids(PROJECTS["demo"])) == []
     assert site.run(messaging.zaqar(agent, "GET", ""))["queues"] == []
+
+
+def test_update_repairs_a_named_topic_whose_creation_failed(site: OrchestrationHarness) -> None:
+    def template(endpoint: str) -> dict[str, Any]:
+        inline = [{"Protocol": "https", "Endpoint": endpoint}]
+        return template_of(topic=resource("AWS::SNS::Topic", TopicName="a", Subscription=inline))
+
+    assert site.make(template("not a URL"))["stack_status"] == "CREATE_FAILED"
+    assert len(sns(site, "ListTopics")["Topics"]) == 1
+    assert site.change(template(HOOK))["stack_status"] == "UPDATE_COMPLETE"
+    (subscription,) = site.queues.subscriptions(PROJECTS["demo"])
+    assert subscription.site == "https://cloud.test:5000/sns"  # The base of `SubscribeURL`.
+    assert site.delete() == "DELETE_COMPLETE"
+    assert not sns(site, "ListTopics").get("Topics")
+
+
+def test_queues_are_rejected_until_all_nodes_are_upgraded(
+    site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(vars(site.stackd.messaging), "is_format_active", lambda: False)
+    handle = resource("OS::Heat::WaitConditionHandle", signal_transport="ZAQAR_SIGNAL")
+    group = resource("OS::Heat::ResourceGroup", resource_def={"type": "AWS::SQS::Queue"})
+    plain = template_of(a=resource("OS::Heat::WaitConditionHandle"))
+    sinks = {"event_sinks": [{"type": "zaqar-queue", "target": "events"}]}
+    for body in (
+        {"template": template_of(a=handle)},
+        {"template": template_of(a=group)},
+        {"template": plain, "environment": sinks},
+    ):
+        reply = site.stack("POST", "/stacks", {"stack_name": "one", **body})
+        assert (reply.status, b"shared format 5" in reply.raw) == (400, True)
+    assert site.make(plain)["stack_status"] == "CREATE_COMPLETE"
