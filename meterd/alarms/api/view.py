@@ -1,6 +1,6 @@
 """Caller identity and redaction for the Alarming API.
 
-Secrets in signal URLs are shown only to callers that may change alarms.
+Secrets in signal URLs and queue signatures are shown only to callers that may change alarms.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from meterd.alarms.alarms import Actor, render_alarm
 from meterd.tables.alarm import AlarmRow
 
 HIDDEN = "******"
-SECRET = re.compile(r"rsw1\.[\w=-]+")
+SECRET = re.compile(r"rsw1\.[\w=-]+|(?<=[?&]signature=)[\w%=+-]+")
 ALL_PROJECTS_RULE = "segregation"
 
 
@@ -44,7 +44,7 @@ def restricted_project(call: ApiRequest) -> str | None:
 
 
 def redact_secrets(call: ApiRequest, project_id: str, value: T) -> T:
-    """Return `value` with the secrets in stack signal URLs masked.
+    """Return `value` with the secrets in stack signal URLs and signed queue URLs masked.
 
     A caller that may change the project's alarms receives `value` unchanged.
     """

@@ -70,6 +70,9 @@ def test_only_a_valid_signed_url_reaches_another_project(site, metrics, queues) 
     (payload,) = site.run(queues.drain(OTHER_PROJECT, "q"))
     assert payload["alarm_id"] == alarm["alarm_id"]
     assert {failure["action"] for failure in failed_actions(site, alarm)} == set(invalid)
+    for path in (f"/v2/alarms/{alarm['alarm_id']}", f"/v2/alarms/{alarm['alarm_id']}/history"):
+        text = site.alarming("GET", path, who="demo:reader").raw.decode()
+        assert 0 < text.count("signature=") == text.count("signature=******&")
 
 
 def test_invalid_actions_are_rejected(site, queues) -> None:
