@@ -267,6 +267,8 @@ def change_visibility(
 ) -> None:
     """Let a received message become visible in `visibility_s` seconds.
 
+    As in SQS, a handle of a standard queue still works after the end of the visibility timeout.
+
     Raises:
         Refused: The code is ReceiptHandleIsInvalid, MessageDoesNotExist, ReceiptHandleExpired if
             the message was received again, MessageNotInflight, or VisibilityTimeoutTooLong.
@@ -280,7 +282,7 @@ def change_visibility(
         )
     if message.hold != receipt.hold:
         raise _handle_expired()
-    if not is_held(transaction, message, receipt.hold):
+    if queue.fifo and not is_held(transaction, message, receipt.hold):
         raise Refused("MessageNotInflight", "The specified message isn't in flight.")
     if (transaction.now_ms - message.received_ms) // 1000 + visibility_s > VISIBILITY_S_MAX:
         raise Refused(

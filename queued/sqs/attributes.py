@@ -45,7 +45,7 @@ _CHOICES = {
     "FifoThroughputLimit": ("perQueue", "perMessageGroupId"),
     "SqsManagedSseEnabled": ("false", "true"),
 }
-_FIFO_ONLY = frozenset({"ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit"})
+_FIFO_ONLY = _CHOICES.keys() - {"SqsManagedSseEnabled"}
 _WRITABLE = frozenset(
     {*_NUMBERS, *_CHOICES, POLICY, REDRIVE_POLICY, ALLOW_POLICY, KEY_REUSE, "KmsMasterKeyId"}
 )

@@ -243,8 +243,11 @@ async def send_message_batch(call: Call) -> Result:
         )
 
     def send_all(transaction: Transaction, queue: Queue) -> Result:
-        for send in sends:
-            send.check_queue_type(queue)
+        try:
+            for send in sends:
+                send.check_queue_type(queue)
+        except QueryFault as fault:  # In a batch, SQS uses this code for a missing parameter too.
+            raise invalid_value(fault.message) from None
         return batch(transaction, queue)
 
     return await _run(call, "SendMessage", send_all)

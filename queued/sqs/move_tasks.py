@@ -98,7 +98,7 @@ async def cancel_message_move_task(call: Call) -> Result:
     try:
         name, task_id = base64.b64decode(handle, validate=True).decode().split("/")
     except ValueError:
-        raise invalid_parameter("TaskHandle", handle, "The handle is malformed.") from None
+        raise invalid_value("Value for parameter TaskHandle is invalid.") from None
     source = call.local_queue(name)
 
     def cancel(transaction: Transaction) -> int:

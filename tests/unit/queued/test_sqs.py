@@ -157,7 +157,9 @@ async def test_message_life_cycle(site, sqs):
     assert (await sqs.attributes(url))["ApproximateNumberOfMessagesNotVisible"] == "1"
     change = {"QueueUrl": url, "ReceiptHandle": first["ReceiptHandle"], "VisibilityTimeout": 0}
     await sqs("ChangeMessageVisibility", **change)
-    assert await sqs.error("ChangeMessageVisibility", **change) == "MessageNotInflight"
+    await sqs("ChangeMessageVisibility", **change | {"VisibilityTimeout": 5})
+    assert await sqs.receive(url) == []
+    await sqs("ChangeMessageVisibility", **change)
     (second,) = await sqs.receive(url, MessageAttributeNames=["app.*"])
     assert second["MessageAttributes"].keys() == {"app.text", "app.blob"}
     assert second["Attributes"]["ApproximateReceiveCount"] == "2"
@@ -237,6 +239,21 @@ async def test_batch_entries_fail_alone(site, sqs):
     assert bodies(await sqs.receive(url, VisibilityTimeout=0)) == ["b"]
     await sqs("PurgeQueue", QueueUrl=url)
     assert await sqs.receive(url) == []
+
+
+@in_both_protocols
+async def test_errors_that_depend_on_the_queue_type(site, sqs):
+    url, fifo = await sqs.create("q"), await sqs.create("q.fifo", VisibilityTimeout="0")
+    for queue, value, code in [(url, "true", "Name"), (fifo, "false", "Value")]:
+        change = {"QueueUrl": queue, "Attributes": {"FifoQueue": value}}
+        assert await sqs.error("SetQueueAttributes", **change) == f"InvalidAttribute{code}"
+    message = {"MessageBody": "x", "MessageDeduplicationId": "d"}
+    entries = [{"Id": "a", **message}]
+    assert await sqs.error("SendMessageBatch", QueueUrl=fifo, Entries=entries) == INVALID
+    await sqs("SendMessage", QueueUrl=fifo, MessageGroupId="g", **message)
+    (expired,) = await sqs.receive(fifo)
+    change = {"QueueUrl": fifo, "ReceiptHandle": expired["ReceiptHandle"], "VisibilityTimeout": 5}
+    assert await sqs.error("ChangeMessageVisibility", **change) == "MessageNotInflight"
 
 
 @in_both_protocols
