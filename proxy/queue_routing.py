@@ -37,6 +37,8 @@ def queue_api_of(request: Request) -> str:
     if "X-Amz-Credential=" in query:
         query_scope = _QUERY_SCOPE.search(query)
         return query_scope[1] if query_scope else ""
+    if request.headers.get(b"x-amz-target", b"").startswith(b"AmazonSQS."):
+        return queue_wire.SQS  # Unsigned. An SQS client cannot parse the error of S3.
     if request.path == "/":
         return queue_wire.SNS if _UNSIGNED_ACTION.search(query) and "Arn=" in query else ""
     is_certificate = request.method == "GET" and _CERTIFICATE_PATH.fullmatch(request.path)

@@ -244,3 +244,7 @@ def test_object_port_routes_by_credential_scope(target, authorization, api):
     path, _, query = target.partition("?")
     headers = {b"authorization": authorization.encode()} if authorization else {}
     assert queue_api_of(Request("GET", path, query, headers)) == api
+
+
+def test_object_port_routes_unsigned_json_requests_to_sqs():
+    assert queue_api_of(Request("POST", "/", "", {b"x-amz-target": b"AmazonSQS.X"})) == "sqs"
