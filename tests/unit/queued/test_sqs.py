@@ -112,7 +112,7 @@ async def test_attributes_are_validated(site, sqs):
         ("Colour", "red", "InvalidAttributeName"),
         ("QueueArn", "x", "InvalidAttributeName"),
         ("ContentBasedDeduplication", "true", "InvalidAttributeName"),
-        ("FifoQueue", "true", "InvalidAttributeValue"),
+        ("FifoQueue", "true", "InvalidAttributeName"),
         ("DelaySeconds", "901", "InvalidAttributeValue"),
         ("MaximumMessageSize", "1023", "InvalidAttributeValue"),
         ("KmsMasterKeyId", "alias/aws/sqs", "InvalidAttributeValue"),
