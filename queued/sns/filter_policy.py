@@ -22,6 +22,7 @@ COMBINATIONS_MAX = 150
 DEPTH_MAX = 32
 WILDCARDS_MAX = 3
 NUMBER_MAX = 10**9
+NUMBER_DECIMALS = 5  # The accuracy of numeric matching.
 STEPS_MAX = 2_000_000  # Per request, over all messages and subscriptions.
 CHARS_PER_STEP = 128
 
@@ -121,7 +122,8 @@ def _satisfies(condition: Condition, value: Any, budget: Budget) -> bool:
     for leaf in leaves:
         length = len(leaf) if isinstance(leaf, str) else 0
         budget.spend(len(condition.tests) * (1 + length // CHARS_PER_STEP))
-        if any(test(leaf) for test in condition.tests):
+        rounded = _rounded(leaf)
+        if any(test(rounded) for test in condition.tests):
             return True
     return condition.matches_absent and not leaves
 
@@ -211,7 +213,7 @@ def _test(rule: Any) -> Test | None:
 
 def _one_of(literals: list[Any]) -> Test:
     # The flag separates true from 1, which Python considers equal.
-    accepted = {(isinstance(literal, bool), literal) for literal in literals}
+    accepted = {(isinstance(literal, bool), _rounded(literal)) for literal in literals}
     return lambda value: (isinstance(value, bool), value) in accepted
 
 
@@ -263,7 +265,7 @@ def _anything_but(operand: Any) -> Test:
 def _numeric(operand: Any) -> Test:
     if not isinstance(operand, list) or not operand:
         raise _invalid("Value of numeric must be an array.")
-    signs, bounds = operand[::2], operand[1::2]
+    signs, bounds = operand[::2], [*map(_rounded, operand[1::2])]
     for position, sign in enumerate(signs):
         if not isinstance(sign, str) or sign not in _COMPARISONS:
             raise _invalid(f"Unrecognized numeric range operator: {str(sign)[:256]}")
@@ -296,6 +298,10 @@ def _cidr(operand: Any) -> Test:
             return False
 
     return contains
+
+
+def _rounded(value: Any) -> Any:
+    return round(value, NUMBER_DECIMALS) if isinstance(value, float) else value
 
 
 def _is_number(value: Any) -> bool:

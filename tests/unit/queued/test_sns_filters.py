@@ -22,6 +22,8 @@ def matches(policy, document) -> bool:
     [
         (["a", "b"], ["a", ["x", "b"], [["a"]]], ["A", 1, ABSENT, [], {"a": 1}]),
         ([1, None], [1, 1.0, None], [True, "1", ABSENT]),
+        ([100.123456789], [100.1234567], [100.12347]),
+        ([{"numeric": ["<=", 0.3]}], [0.1 + 0.2], [0.30001]),
         ([False], [False], [0, None]),
         ([{"prefix": "a*"}], ["a*b"], ["ab", 1]),
         ([{"suffix": ".png"}], ["x.png"], ["x.png2"]),
