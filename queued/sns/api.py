@@ -132,6 +132,8 @@ class SnsApi:
             parameter = "ResourceArn"
         elif action == "Publish" and "PhoneNumber" in form:
             raise invalid("PhoneNumber Reason: SMS is not supported")
+        elif action == "Publish" and parameter in form and "TargetArn" in form:
+            raise invalid("TopicArn or TargetArn Reason: Only one of them may be given")
         elif action == "Publish" and parameter not in form:
             if "TargetArn" not in form:
                 raise invalid("TopicArn or TargetArn Reason: no value for required parameter")

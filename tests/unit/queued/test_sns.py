@@ -169,6 +169,11 @@ def test_message_structure_batches_and_invalid_messages(site):
         assert code_of(sns.publish_batch, TopicArn=arn, PublishBatchRequestEntries=batch) == code
 
 
+def test_a_publish_names_one_destination(site):
+    both = {"TopicArn": create(site), "TargetArn": create(site, "other")}
+    assert code_of(site.sns.publish, Message="m", **both) == "InvalidParameter"
+
+
 def test_a_publish_over_quota_reaches_no_subscriber(site):
     site.restart(messages=1)
     arn = create(site)
