@@ -82,7 +82,8 @@ def _body_text(queue: Queue, document: dict[str, Any]) -> str:
         raise invalid(
             f"A message body exceeds the queue's MaximumMessageSize of {queue.message_bytes_max}."
         )
-    return text.decode()
+    # XML cannot carry these two characters to an SQS client, whose MD5 check would then fail.
+    return text.decode().replace("\ufffe", r"\ufffe").replace("\uffff", r"\uffff")
 
 
 def body_of(payload: Payload) -> Any:

@@ -405,3 +405,11 @@ def test_the_conformance_page_lists_every_operation():
     ):
         listed |= {(method, path, action) for method in methods.split(", ")}
     assert listed == {operation[:3] for operation in OPERATIONS}
+
+
+@simulated
+async def test_posted_bodies_are_valid_in_the_xml_of_sqs(site):
+    await site.post("\\\ufffe\uffff")
+    assert await site.listed() == ["\\\ufffe\uffff"]
+    (body,) = await bodies(site.project, await receive(site.project, "q"))
+    assert body.isascii()
