@@ -118,7 +118,7 @@ async def test_burst_of_large_requests_does_not_clog_the_link(owner, other):
 
 
 @on_cluster
-async def test_forwarded_call_is_not_forwarded_again(_owner, other):
+async def test_forwarded_call_is_not_forwarded_again(owner, other):
     head = msgspec.structs.replace(wire.CallHead(wire.SQS, "POST", "/"), is_forwarded=True)
     reply, _ = await other.client.exchange(head, b"")
     assert dict(reply.headers)["Node"] == other.name
@@ -181,7 +181,7 @@ def test_response_may_exceed_a_frame(tmp_path):
 
 
 @on_cluster
-async def test_relay_reports_its_errors_in_the_protocol_of_the_client(owner, _other):
+async def test_relay_reports_its_errors_in_the_protocol_of_the_client(owner, other):
     await owner.calls.drain(0)
 
     async def error(api, headers, size=0):
