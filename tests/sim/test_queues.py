@@ -6,8 +6,8 @@ import os
 
 import pytest
 
-from sim.commands.simulate import run_quietly
 from sim.queue.mutants import MUTANTS
+from sim.queue.run import run_seed
 
 SEEDS = int(os.environ.get("RINGSTACK_QUEUE_SEEDS", "1000"))
 CHUNK = 50
@@ -16,7 +16,7 @@ QUICK_MUTANTS = ("ignore-lost-append", "unlogged-receive", "newest-first")
 
 
 def problem_of(seed: int, *mutants: str) -> str:
-    return run_quietly(seed, frozenset(mutants), queues=True).problem
+    return run_seed(seed, frozenset(mutants)).problem
 
 
 @pytest.mark.parametrize("seed", [1, 2])
@@ -25,7 +25,7 @@ def test_guarantees_hold(seed: int) -> None:
 
 
 def test_a_seed_repeats() -> None:
-    first, second = (run_quietly(0, frozenset(), queues=True) for _ in range(2))
+    first, second = (run_seed(0, frozenset()) for _ in range(2))
     assert (first, first.problem) == (second, "")
 
 

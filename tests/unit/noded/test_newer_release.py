@@ -35,6 +35,8 @@ OPERATOR_WRITTEN_CLASSES = {"Config", "Provider", "_Providers"}  # And all in co
 NODE_LOCAL_CLASSES = {"Served"}
 # An unknown field of these classes could be a restriction, so an older node must deny access.
 FAIL_CLOSED_CLASSES = {"ScopedKey"}
+# JSON attributes of SQS and SNS that a client submits. An unknown field must not be ignored.
+CLIENT_WRITTEN_CLASSES = {"_AllowPolicy", "_RedrivePolicy", "_Section"}
 
 
 def with_extra_fields(document: Any) -> Any:
@@ -144,6 +146,7 @@ def test_only_operator_written_files_are_parsed_strictly() -> None:
     strict = re.compile(r"^class (\w+)\([^)]*forbid_unknown_fields=True", re.MULTILINE)
     others = [module for module in modules() if not module.path.startswith("core/settings/")]
     strict_classes = {name for module in others for name in strict.findall(module.text)}
-    assert strict_classes <= OPERATOR_WRITTEN_CLASSES | NODE_LOCAL_CLASSES | FAIL_CLOSED_CLASSES
+    user_written = OPERATOR_WRITTEN_CLASSES | CLIENT_WRITTEN_CLASSES
+    assert strict_classes <= user_written | NODE_LOCAL_CLASSES | FAIL_CLOSED_CLASSES
     with pytest.raises(msgspec.ValidationError, match="regoin"):
         msgspec.json.decode(b'{"regoin": "x"}', type=Config)
