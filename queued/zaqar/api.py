@@ -11,6 +11,7 @@ import re
 import uuid
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from itertools import compress
 from urllib.parse import parse_qs
 
 import msgspec
@@ -370,7 +371,7 @@ async def _respond(project: Project, reply: Reply) -> Response:
         rendered = [
             {**item, "body": posting.body_of(payload)}
             for item, payload in zip(document.get("messages", [document]), payloads, strict=True)
-            if payload is not None  # Otherwise, the message has been deleted meanwhile.
+            if payload is not None  # Otherwise, it is damaged, or was deleted meanwhile.
         ]
         if "messages" in document:
             document = {**document, "messages": rendered}
@@ -378,8 +379,9 @@ async def _respond(project: Project, reply: Reply) -> Response:
             document = rendered[0]
         else:
             raise not_found(f"Message {document['id']} does not exist")
-    if reply.finish is not None:
-        await project.run(reply.finish)
+        if (finish := reply.finish) is not None:
+            returned = list(compress(reply.messages, payloads))
+            await project.run(lambda transaction: finish(transaction, returned))
     headers = [("Location", reply.location)] if reply.location else []
     if document is None:
         return Response(reply.status, headers)

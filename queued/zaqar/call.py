@@ -65,14 +65,15 @@ class Reply(NamedTuple):
     Attributes:
         messages: Messages whose bodies must be read and added to the `document`. They correspond to
             `document["messages"]`, or to the whole document if it has no such key.
-        finish: An operation that runs after the bodies have been read.
+        finish: An operation that runs after the bodies have been read. It gets the messages
+            whose bodies were readable.
     """
 
     status: int
     document: JsonObject | None = None
     location: str = ""
     messages: Sequence[Message] = ()
-    finish: Callable[[Transaction], None] | None = None
+    finish: Callable[[Transaction, list[Message]], None] | None = None
 
 
 @dataclass

@@ -146,9 +146,9 @@ def _pop(transaction: Transaction, call: Call, count: int) -> Reply:
     call.authorize(transaction, "ReceiveMessage", call.name)
     claimed = _receive(transaction, call, count, CLAIM_S_MIN)
 
-    def finish(later: Transaction) -> None:
+    def finish(later: Transaction, returned: list[Message]) -> None:
         if queue := queues.find(later, call.name):
-            for message in claimed:
+            for message in returned:
                 if current := messages.find(later, queue, message.sequence):
                     _remove(later, current)
 

@@ -260,6 +260,20 @@ async def test_a_pop_keeps_messages_whose_bodies_cannot_be_read(site):
 
 
 @simulated
+async def test_a_pop_deletes_only_the_messages_that_it_returns(site):
+    await site.post(1, 2)
+    read = site.project.payloads
+
+    async def damage_first(page):
+        return [None, *(await read(page))[1:]]
+
+    site.project.payloads = damage_first
+    assert len((await site.call("DELETE", f"{QUEUE}/messages?pop=2")).body["messages"]) == 1
+    site.restart()
+    assert await site.listed("echo=true&include_claimed=true") == [1]
+
+
+@simulated
 async def test_sqs_and_zaqar_share_messages(site):
     await create_queue(site.project, "q", retention_s=600)
     await site.project.run(lambda t: post_document(t, "q", {"a": 1}, 3600))
