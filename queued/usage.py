@@ -17,6 +17,7 @@ from core.http.message import Request, Response
 from core.observability import metric_catalog as catalog
 from queued.engine import queues
 from queued.engine.message_index import MessageIndex
+from queued.engine.state import Table
 from queued.engine.transaction import Resource, Transaction
 from queued.service import QueueService
 
@@ -82,7 +83,14 @@ def set_limits(transaction: Transaction, limits: dict[Resource, int | None]) -> 
 def delete_everything(transaction: Transaction) -> bool:
     """Delete a project's records and messages, and return True if some may remain."""
     state = transaction.state
-    for table in (state.subscriptions, state.topics, state.deduplications, state.quotas):
+    tables: tuple[Table[Any], ...] = (
+        state.subscriptions,
+        state.topics,
+        state.deduplications,
+        state.quotas,
+        state.signing_keys,
+    )
+    for table in tables:
         for key in sorted(table.copy()):
             if transaction.is_full:
                 return True

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -68,6 +70,21 @@ def test_abandoned_long_poll_receives_no_message_on_either_port(cloud: RunningCl
         sqs.send_message(QueueUrl=url, MessageBody="x" * 2**20)
         assert len(sqs.receive_message(QueueUrl=url)["Messages"]) == 1
     assert not sqs.receive_message(QueueUrl=url, WaitTimeSeconds=20).get("Messages")
+
+
+def test_cleanup_of_a_deleted_project_resumes_after_a_crash(cloud: RunningCloud) -> None:
+    admin = Admin(cloud)
+    doomed = admin.call("/identity/v3/projects", {"project": {"name": "doomed"}})["project"]["id"]
+    path = f"/messaging/v2/quotas/{doomed}"
+    admin.call(path, {"quotas": {"queues": 7}}, "PUT")
+    wait_until(lambda: is_started(cloud), TIMEOUT_S)
+    os.kill(pid := cloud.pid("queued"), signal.SIGSTOP)
+    admin.call(f"/identity/v3/projects/{doomed}", method="DELETE")
+    cloud.kill_everything()
+    wait_for_exit(pid)
+    cloud.up()
+    admin = Admin(cloud)
+    wait_until(lambda: admin.call(path)["quotas"]["queues"]["limit"] != 7, TIMEOUT_S)
 
 
 def test_quotas_are_enforced_and_deleted_with_their_project(cloud: RunningCloud) -> None:
