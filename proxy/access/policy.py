@@ -277,7 +277,7 @@ def _parse_statement(
     resources, not_resources = _element_or_negation(
         raw_statement, "Resource", "*" if not subject.has_resource else None
     )
-    patterns, messaging_patterns = _parse_resources(resources, subject, variables=variables)
+    patterns, arn_patterns = _parse_resources(resources, subject, variables=variables)
     resource_types = (
         {BUCKET, OBJECT} if not_resources and subject.bucket else _resource_types(patterns, subject)
     )
@@ -295,7 +295,7 @@ def _parse_statement(
         patterns,
         not_resources,
         _parse_conditions(raw_statement.get("Condition", {}), variables=variables),
-        messaging_resources=messaging_patterns,
+        arn_resources=arn_patterns,
     )
     uses_tags = any(key.startswith(condition.OBJECT_TAG) for key in statement.condition_keys())
     return statement._replace(uses_object_tags=uses_tags)
@@ -419,19 +419,19 @@ def resolve_principal_ids(
 def _parse_resources(
     element: Any, subject: _Subject, *, variables: bool
 ) -> tuple[tuple[Template, ...], tuple[Template, ...]]:
-    """Return the patterns for S3 and STS actions, and the patterns for SQS and SNS actions.
+    """Return the patterns for S3 actions, and the patterns for STS, SQS and SNS actions.
 
-    They are separate because `arn:aws:s3:::*` becomes `*`, which must not match a queue.
+    They are separate because `arn:aws:s3:::*` becomes `*`, which must not match a role or queue.
     """
-    patterns, messaging_patterns = [], []
+    patterns, arn_patterns = [], []
     for text in _string_list(element, "Resource"):
         pattern = _parse_resource(text, subject, variables=variables)
-        is_messaging = _MESSAGING_ARN.match(text) is not None
-        if is_messaging or text == "*":
-            messaging_patterns.append(pattern)
-        if not is_messaging:
+        is_whole_arn = _ROLE_ARN.match(text) or _MESSAGING_ARN.match(text)
+        if is_whole_arn or text == "*":
+            arn_patterns.append(pattern)
+        if not is_whole_arn:
             patterns.append(pattern)
-    return tuple(patterns), tuple(messaging_patterns)
+    return tuple(patterns), tuple(arn_patterns)
 
 
 def _parse_resource(text: str, subject: _Subject, *, variables: bool) -> Template:
@@ -569,7 +569,7 @@ def check_cost(policy: Policy) -> None:
         for statement in policy.statements
         for pattern in (
             *statement.resources,
-            *statement.messaging_resources,
+            *statement.arn_resources,
             *(value for clause in statement.conditions for value in clause.values),
         )
         if isinstance(pattern, Template) and ONE in pattern.widest

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from proxy.access.actions import MESSAGING_ACTIONS
+from proxy.access.actions import ACTIONS
 from proxy.access.condition import Condition, all_of, any_of, negate
 from proxy.access.pattern import Context, Template, matches
 from proxy.access.principal import Principal, canonical_id, project_of
@@ -97,17 +97,17 @@ class Statement(NamedTuple):
     not_resources: bool
     conditions: tuple[Condition, ...]
     uses_object_tags: bool = False  # Derived from `condition_keys` when the policy is parsed.
-    messaging_resources: tuple[Template, ...] = ()  # The whole ARNs of queues and topics.
+    arn_resources: tuple[Template, ...] = ()  # The whole ARNs of roles, queues and topics.
 
     def covers(self, action: str, resource: str, context: Context) -> bool | None:
         """Return whether the statement matches an action, resource and context.
 
-        `resource` is a bucket, `bucket/key` or the ARN of a queue or topic. Return None if the
-        match is undecidable.
+        `resource` is a bucket, `bucket/key` or the ARN of a role, queue or topic. Return None if
+        the match is undecidable.
         """
         if action not in self.actions:
             return False
-        patterns = self.messaging_resources if action in MESSAGING_ACTIONS else self.resources
+        patterns = self.resources if action in ACTIONS else self.arn_resources
         matched = any_of(self._matches_resource(pattern, resource, context) for pattern in patterns)
         if self.not_resources:
             matched = negate(matched)
@@ -131,7 +131,7 @@ class Statement(NamedTuple):
 
     def condition_keys(self) -> Iterator[str]:
         """Yield the lower-case keys that the statement uses in conditions or variables."""
-        values: list[object] = [*self.resources, *self.messaging_resources]
+        values: list[object] = [*self.resources, *self.arn_resources]
         for entry in self.conditions:
             yield entry.key
             values += entry.values

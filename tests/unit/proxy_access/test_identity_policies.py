@@ -133,6 +133,7 @@ def trust_policy(**principal):
 
 
 ALLOW_ASSUME_ROLE = identity_policy_document(action="sts:AssumeRole", resource=ROLE)
+ALLOW_ALL_ON_BUCKETS = identity_policy_document(action="*", resource="arn:aws:s3:::*")
 
 
 @pytest.mark.parametrize(
@@ -145,6 +146,8 @@ ALLOW_ASSUME_ROLE = identity_policy_document(action="sts:AssumeRole", resource=R
         (user(identity_policy_document()), "111111111111", False, False),
         (user(ALLOW_ASSUME_ROLE, identity_policy_document("Deny", "*")), BOB, False, False),
         (user(ALLOW_ASSUME_ROLE), "222222222222", False, False),
+        (user(identity_policy_document(action="*")), "111111111111", True, True),
+        (user(ALLOW_ALL_ON_BUCKETS), "111111111111", False, False),
         (OWNER, "own", True, True),
         (READER, "own", False, False),
     ],
