@@ -130,8 +130,11 @@ def _earliest_delete_s(deliveries: list[Delivery]) -> float:
 
 
 def _was_removed(deliveries: list[Delivery], later: Delivery) -> bool:
-    """Return True if a FIFO message may have been deleted or dead-lettered before `later`."""
+    """Return True if a FIFO message may have been deleted or dead-lettered before `later`.
+
+    A FIFO dead letter gets a new sequence, from the counter that also numbers the receives.
+    """
     return _earliest_delete_s(deliveries) <= later.ended_s or any(
-        delivery.message.source_queue and delivery.message.sent_ms <= later.message.received_ms
+        delivery.message.source_queue and delivery.message.sequence < later.message.hold
         for delivery in deliveries
     )
