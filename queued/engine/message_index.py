@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from sortedcontainers import SortedList
@@ -82,6 +82,28 @@ class MessageIndex:
             for group in {version.group for version in (previous, message) if version is not None}:
                 self._update_group(group)
         return previous
+
+    def load(self, messages: Sequence[Message], now_ms: int) -> None:
+        """Fill an empty index. This is several times faster than calling `set` for each message."""
+        assert not self.by_sequence
+        self._now_ms = now_ms
+        self.by_sequence = {message.sequence: message for message in messages}
+        self._order.update(self.by_sequence)
+        for message in messages:
+            self.bytes_by_entry[message.entry] += message.size
+            if message.visible_ms > now_ms:
+                self._count_in_flight(message, 1)
+        self.size_bytes = self.bytes_by_entry.total()
+        self._expiring.update((m.expires_ms, m.sequence) for m in messages if m.expires_ms)
+        self._invisible.update(
+            (m.visible_ms, m.sequence) for m in messages if m.visible_ms > now_ms
+        )
+        if not self.fifo:
+            self._available.update(m.sequence for m in messages if m.visible_ms <= now_ms)
+            return
+        self._group_members.update((message.group, message.sequence) for message in messages)
+        for group in dict.fromkeys(message.group for message in messages):
+            self._update_group(group)
 
     def advance(self, now_ms: int) -> None:
         """Make the messages visible whose delay or visibility timeout has ended."""

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Generic, TypeVar
 
+from msgspec.structs import replace
 from sortedcontainers import SortedDict
 
 from queued.engine.message_index import MessageIndex
@@ -149,7 +150,7 @@ class ProjectState:
                 self.set_message(queue_name, sequence, message)
 
     def apply(self, number: int, entry: Entry) -> None:
-        """Apply the next log entry, or a checkpoint to the empty state."""
+        """Apply the next log entry."""
         for table in self._tables:
             for key, record in getattr(entry, table.name).items():
                 table.set(key, record)
@@ -161,6 +162,17 @@ class ProjectState:
             self.indexes[message.queue].advance(entry.time_ms)
             self.set_message(message.queue, message.sequence, message)
         self.mark_applied(number, entry)
+
+    def load_checkpoint(self, covered: int, checkpoint: Entry) -> None:
+        """Fill the empty state from a checkpoint that covers the entries up to `covered`."""
+        self.apply(covered, replace(checkpoint, messages=[]))
+        by_queue: dict[str, list[Message]] = {name: [] for name in self.indexes}
+        for message in checkpoint.messages:
+            by_queue[message.queue].append(message)
+        for name, index in self.indexes.items():
+            index.load(by_queue[name], checkpoint.time_ms)
+            self.message_count += len(index)
+            self.message_bytes += index.size_bytes
 
     def mark_applied(self, number: int, entry: Entry) -> None:
         """Record that the state reflects an entry whose changes it already contains."""

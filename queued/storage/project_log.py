@@ -184,6 +184,6 @@ class ProjectLog:
         covered = codec.number_of(body)
         if covered > self.last:
             state = ProjectState(b"")
-            state.apply(covered, self.codec.decode_checkpoint(body))
+            state.load_checkpoint(covered, self.codec.decode_checkpoint(body))
             self.state = state
         self.covered = covered

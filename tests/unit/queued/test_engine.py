@@ -63,14 +63,14 @@ async def test_a_fifo_group_is_blocked_while_a_message_is_in_flight(ring, projec
     await create_queue(project, "q", fifo=True)
     for body in ("a1", "b1", "a2", "a3", "a1"):
         await send(project, "q", body, group=body[0], deduplication_id=body)
-    held = await receive(project, "q", limit=2, attempt_id="x")
-    assert await bodies(project, held) == ["a1", "a2"]
-    assert await receive(project, "q", attempt_id="x") == held
-    await delete(project, "q", held[0])
+    in_flight = await receive(project, "q", limit=2, attempt_id="x")
+    assert await bodies(project, in_flight) == ["a1", "a2"]
+    assert await receive(project, "q", attempt_id="x") == in_flight
+    await delete(project, "q", in_flight[0])
     assert await bodies(project, await receive(project, "q", visibility_s=99)) == ["b1"]
     await asyncio.sleep(31)
     with pytest.raises(Refused, match="expired"):
-        await delete(project, "q", held[1])
+        await delete(project, "q", in_flight[1])
     assert await bodies(project, await receive(project, "q")) == ["a2", "a3"]
 
 
@@ -228,7 +228,8 @@ async def test_replay_and_checkpoints_reproduce_the_state_of_competing_daemons(r
         checkpoint.purged.sort()
         indexes = [transaction.index(name) for name in checkpoint.purged]
         views = [(index.counts, list(index.receivable())) for index in indexes]
-        return msgspec.structs.asdict(checkpoint), views
+        totals = transaction.state.message_count, transaction.state.message_bytes
+        return msgspec.structs.asdict(checkpoint), views, totals
 
     for _ in range(60):
         results = await asyncio.gather(
