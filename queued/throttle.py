@@ -37,8 +37,8 @@ class _Usage:
 class Throttle:
     """A token bucket for each project, and counts of its requests in progress.
 
-    A request is charged to the caller's project, so that a stranger cannot use up the limits of a
-    queue's owner.
+    A request is charged to the caller's project, so that another project cannot use up the limits
+    of a queue's owner.
     """
 
     def __init__(self, settings: QueueSettings) -> None:

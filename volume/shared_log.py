@@ -1,8 +1,8 @@
 """A log with a manifest in one container, which any number of processes may read and append to.
 
 Entries are numbered without gaps, and each name is written once, so exactly one of several
-competing writers gets a number. The manifest summarizes the entries up to a number, which it is
-said to cover, and is replaced by compare-and-swap. Only covered entries may be deleted. The newest
+competing writers gets a number. The manifest is replaced by compare-and-swap. It covers the entries
+up to a number, which means that it summarizes them. Only covered entries may be deleted. The newest
 entry is never deleted, so one listing after the last known entry shows whether newer entries exist.
 
 A process that was paused may write an entry under a number that other processes already used and

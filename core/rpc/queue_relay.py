@@ -23,20 +23,20 @@ BUFFERED_BYTES_MAX = 192 * 2**20  # For all larger bodies, which are read before
 class _Reservation:
     """The memory of one large body. An address can hold only as much as remains free."""
 
-    def __init__(self, held: Counter[str], peer: str) -> None:
-        self._held, self._peer, self._size = held, peer, 0
+    def __init__(self, bytes_by_peer: Counter[str], peer: str) -> None:
+        self._bytes_by_peer, self._peer, self._size = bytes_by_peer, peer, 0
 
     def grow_to(self, size: int) -> None:
-        self._held[self._peer] += size - self._size
+        self._bytes_by_peer[self._peer] += size - self._size
         self._size = size
-        if self._held[self._peer] > BUFFERED_BYTES_MAX - self._held.total():
+        if self._bytes_by_peer[self._peer] > BUFFERED_BYTES_MAX - self._bytes_by_peer.total():
             raise Unavailable("Busy", "Too many large requests are in progress. Retry the request.")
 
     def release(self) -> None:
         if self._size:
-            self._held[self._peer] -= self._size
-            if not self._held[self._peer]:
-                del self._held[self._peer]
+            self._bytes_by_peer[self._peer] -= self._size
+            if not self._bytes_by_peer[self._peer]:
+                del self._bytes_by_peer[self._peer]
 
 
 async def relay(client: QueueClient, api: str, prefix: str, request: Request) -> Response:

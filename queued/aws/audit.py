@@ -22,5 +22,5 @@ def name_resource(request: Request, arn: Arn) -> None:
     """Add the first queue or topic that a request addresses to its audit event, if it has one."""
     operation: Operation | None = request.context.get(OPERATION)
     if operation is not None and not operation.resource:
-        named = operation._replace(resource=f"Name={arn.name}", resource_id=str(arn))
-        request.context[OPERATION] = named
+        with_resource = operation._replace(resource=f"Name={arn.name}", resource_id=str(arn))
+        request.context[OPERATION] = with_resource

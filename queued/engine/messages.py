@@ -137,22 +137,22 @@ def receive(
     attempt_key = f"{queue.name}/attempt {attempt_id}"
     visible_ms = now_ms + visibility_s * 1000
     if attempt_id and (repeated := _messages_of_attempt(transaction, queue, attempt_key)):
-        held = [replace(message, visible_ms=visible_ms) for message in repeated]
+        in_flight = [replace(message, visible_ms=visible_ms) for message in repeated]
     else:
         selected = _select(transaction, queue, limit)
         hold = transaction.next_number() if selected else 0
-        held = [_held(message, hold, now_ms, visible_ms) for message in selected]
-        if attempt_id and held:
+        in_flight = [_mark_received(message, hold, now_ms, visible_ms) for message in selected]
+        if attempt_id and in_flight:
             _check_room(transaction, claims)
-            sequences = tuple(message.sequence for message in held)
+            sequences = tuple(message.sequence for message in in_flight)
             attempt = Claim(hold, sequences, now_ms, now_ms + DEDUPLICATION_MS)
             transaction.put(claims, attempt_key, attempt)
-    for message in held:
+    for message in in_flight:
         transaction.put_message(message)
-    return [_received(transaction, message) for message in held]
+    return [_received(transaction, message) for message in in_flight]
 
 
-def _held(message: Message, hold: int, now_ms: int, visible_ms: int) -> Message:
+def _mark_received(message: Message, hold: int, now_ms: int, visible_ms: int) -> Message:
     return replace(
         message,
         hold=hold,

@@ -31,8 +31,8 @@ from tests.support import virtual_time
 from tests.support.queue_engine import create_queue, receive, send
 from tests.unit.queued.test_zaqar import CLIENT, QUEUE, Site, caller
 
-OWN, OTHER = "1" * 12, "2" * 12
-TOPIC = f"arn:aws:sns:here:{OWN}:t"
+OWNER_ACCOUNT, OTHER_ACCOUNT = "1" * 12, "2" * 12
+TOPIC = f"arn:aws:sns:here:{OWNER_ACCOUNT}:t"
 SUBSCRIPTIONS = f"{QUEUE}/subscriptions"
 HOOK = {"subscriber": "https://example.com/hook"}
 
@@ -90,12 +90,12 @@ def test_grant_to_a_bucket_does_not_cover_a_foreign_bucket_of_the_same_name():
         keys = {"aws:SourceArn": "arn:aws:s3:::uploads"} | {f"aws:{k}": v for k, v in keys.items()}
         attributes = {"Policy": policy("sqs:SendMessage", Condition={"StringEquals": keys})}
         source = Source("s3.amazonaws.com", "arn:aws:s3:::uploads", "", account)
-        resource = Resource(f"arn:aws:sqs:here:{OWN}:q", "p", attributes)
+        resource = Resource(f"arn:aws:sqs:here:{OWNER_ACCOUNT}:q", "p", attributes)
         return may_deliver(source, "sqs:SendMessage", resource)
 
-    assert allowed(OWN)
-    assert not allowed(OTHER)
-    assert allowed(OTHER, SourceAccount=OTHER)
+    assert allowed(OWNER_ACCOUNT)
+    assert not allowed(OTHER_ACCOUNT)
+    assert allowed(OTHER_ACCOUNT, SourceAccount=OTHER_ACCOUNT)
 
 
 @with_daemon
@@ -149,7 +149,7 @@ async def test_subscriptions_of_an_alarm_can_be_listed(site):
 
 
 @with_daemon
-async def test_stranger_cannot_obtain_or_replace_the_subscription_of_another(site):
+async def test_another_project_cannot_obtain_or_replace_a_subscription(site):
     await site.sns("CreateTopic", Name="t")
     grant = {"AttributeName": "Policy", "AttributeValue": policy("sns:Subscribe")}
     await site.sns("SetTopicAttributes", TopicArn=TOPIC, **grant)
@@ -269,7 +269,7 @@ async def test_one_publication_evaluates_few_large_queue_policies(site):
     attributes = {"Policy": policy("sqs:*", Sid="x" * 20_000)}
     for number in range(20):
         await create_queue(site.project, f"q{number}", attributes=attributes)
-        endpoint = f"arn:aws:sqs:here:{OWN}:q{number}"
+        endpoint = f"arn:aws:sqs:here:{OWNER_ACCOUNT}:q{number}"
         raw = {"Attributes.entry.1.key": "RawMessageDelivery", "Attributes.entry.1.value": "true"}
         await site.sns("Subscribe", TopicArn=TOPIC, Protocol="sqs", Endpoint=endpoint, **raw)
     assert (await site.sns("Publish", TopicArn=TOPIC, Message="m"))[0] == 200
@@ -335,7 +335,7 @@ async def test_changes_have_audit_events_even_if_the_client_hangs_up(site):
     with mock.patch.object(AUDIT, "record_request", record):
         await site.sqs("CreateQueue", QueueName="q")
         await site.sqs("SendMessage", QueueUrl="q", MessageBody="m")
-        await site.sqs("PurgeQueue", "stranger", QueueUrl=f"http://host/{OWN}/q")
+        await site.sqs("PurgeQueue", "stranger", QueueUrl=f"http://host/{OWNER_ACCOUNT}/q")
         await site.sns("CreateTopic", Name="t")
         await site.sns("Publish", TopicArn=TOPIC, Message="m")
         await site.send(wire.ZAQAR, "POST", f"{QUEUE}/claims")

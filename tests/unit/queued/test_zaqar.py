@@ -203,21 +203,25 @@ async def test_a_post_stores_all_messages_or_none(site):
 async def test_a_claim_holds_messages_across_a_restart_and_extends_their_life(site):
     first, second = await site.post(1, 2, ttl=60)
     claim = await site.call("POST", f"{QUEUE}/claims", {"ttl": 100, "grace": 60})
-    location, held = claim.headers["Location"], claim.body["messages"]
+    location, claimed = claim.headers["Location"], claim.body["messages"]
     site.restart()
     assert await receive(site.project, "q") == []
     assert await site.listed() == []
     assert await site.status("DELETE", first) == 403
     assert await site.status("DELETE", f"{first}?claim_id={CLIENT}") == 400
-    assert await site.status("DELETE", held[0]["href"]) == 204
+    assert await site.status("DELETE", claimed[0]["href"]) == 204
     await asyncio.sleep(90)
     assert await site.status("PATCH", location, {"ttl": 70}) == 204
     await asyncio.sleep(60)
-    shown = (await site.call("GET", location)).body
-    assert (shown["age"], shown["ttl"], len(shown["messages"])) == (60, 70, 1)
+    claim_details = (await site.call("GET", location)).body
+    assert (claim_details["age"], claim_details["ttl"], len(claim_details["messages"])) == (
+        60,
+        70,
+        1,
+    )
     await asyncio.sleep(11)
     assert await site.status("PATCH", location, {}) == 404
-    assert await site.status("DELETE", held[1]["href"]) == 400
+    assert await site.status("DELETE", claimed[1]["href"]) == 400
     again = await site.call("POST", f"{QUEUE}/claims")
     await site.call("DELETE", location)  # The old claim must not release the new one.
     assert await site.listed() == []
@@ -338,7 +342,7 @@ async def test_subscriptions(site):
 
 
 @simulated
-async def test_a_signed_url_grants_only_what_was_signed(site):
+async def test_a_signed_url_grants_only_the_signed_paths_and_methods(site):
     signed, path = await site.share(methods=["GET", "POST"]), f"{QUEUE}/messages"
     await site.call("PUT", "/v2/queues/r")
     site.restart()
