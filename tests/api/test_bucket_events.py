@@ -58,6 +58,7 @@ def test_terraform_connects_a_bucket_to_a_queue(cloud: RunningCloud, tmp_path: P
         flags = ("-no-color", "-input=false", *options)
         cloud.run(prefix / "bin" / "terraform", action, *flags, cwd=tmp_path)
 
+    other_topics = client(cloud, "sns").list_topics()["Topics"]
     terraform("init", f"-plugin-dir={prefix / 'plugins'}")
     terraform("apply", "-auto-approve")
     terraform("plan", "-detailed-exitcode")
@@ -74,8 +75,8 @@ def test_terraform_connects_a_bucket_to_a_queue(cloud: RunningCloud, tmp_path: P
         ("ObjectRemoved:Delete", "in/s3.txt"),
     ]
     terraform("destroy", "-auto-approve")
-    assert not sqs.list_queues().get("QueueUrls")
-    assert not client(cloud, "sns").list_topics()["Topics"]
+    assert url not in sqs.list_queues().get("QueueUrls", [])
+    assert client(cloud, "sns").list_topics()["Topics"] == other_topics
     assert bucket not in cloud.run("aws", "s3", "ls").stdout
 
 
