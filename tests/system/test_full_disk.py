@@ -18,6 +18,7 @@ pytestmark = pytest.mark.slow
 
 DISK_MIB = (FULL_RESERVE_BYTES >> 20) + 24
 MIB = 1 << 20
+SMALL_BODY = b"y" * 8000
 
 
 @pytest.fixture
@@ -51,6 +52,20 @@ def store_until_full(swift: Swift) -> int:
     raise AssertionError("the disks never got full")
 
 
+def overwrite_until_full(swift: Swift) -> None:
+    """Overwrite a small object until no placement has room for it.
+
+    The disks do not fill at the same write. Until the last ones do, the outcome depends on the
+    blob's random placement, and on whether the proxy has checked the range and stopped inlining.
+    """
+    statuses: list[int] = []
+    refusals = [507] * (2 * WRITES_PER_CHECK)
+    while statuses[-len(refusals) :] != refusals:
+        assert len(statuses) < 1000, "the disks never got full"
+        statuses.append(swift.put("c/small", SMALL_BODY))
+    assert set(statuses) == {201, 507}
+
+
 def check_objects(swift: Swift, count: int) -> None:
     for number in range(count):
         assert swift.get(f"c/o{number}") == body(number)
@@ -66,12 +81,8 @@ def test_full_disks_return_507_and_keep_serving_reads(
         count = store_until_full(swift)
         assert count >= 12
         check_objects(swift, count)
-        small = [swift.put("c/small", b"y" * 8000) for _ in range(500)]
-        assert set(small) == {201, 507}
-        # At its first check of the range, the proxy stops inlining and can use the fourth disk.
-        as_blobs = small[2 * WRITES_PER_CHECK :]
-        assert as_blobs == sorted(as_blobs), "once full, full"
-        assert as_blobs[-1] == 507
+        overwrite_until_full(swift)
+        assert {swift.put("c/small", SMALL_BODY) for _ in range(100)} == {507}, "once full, full"
         assert swift.delete("c/small") == 204
         assert swift.delete("c/o0") == 204
         assert swift.call("GET", "c/o0").status_code == 404
