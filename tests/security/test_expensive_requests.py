@@ -6,6 +6,7 @@ Cost is measured in event loop iterations and SQL statements, which are the same
 from __future__ import annotations
 
 import asyncio
+import random
 import time
 from collections.abc import Iterator
 from itertools import product
@@ -202,8 +203,12 @@ def test_deleted_server_rows_are_purged(compute: ComputeHarness) -> None:
     assert compute.run(tidy(2)) == 1 + 2 * 2
 
 
-def test_bulk_port_create_needs_no_extra_statements(network: NetworkHarness) -> None:
+def test_bulk_port_create_needs_no_extra_statements(
+    network: NetworkHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """All writers wait for the transaction, so it must batch its reads and writes."""
+    # Two equal random MACs cost one more statement, which would happen in 1 of 370 runs.
+    monkeypatch.setattr(network.env, "random_bytes", random.Random(1).randbytes)
     net, _ = network.network("10.0.0.0/16")
     network.make("port", network_id=net["id"])
     baseline = count_statements(network, "POST", "/ports", {"ports": [{"network_id": net["id"]}]})
