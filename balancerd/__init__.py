@@ -1,0 +1,1 @@
+"""The load-balancing service, which implements Octavia's API v2 with HAProxy."""

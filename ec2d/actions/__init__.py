@@ -1,0 +1,1 @@
+"""The handlers of EC2's actions, by resource type."""

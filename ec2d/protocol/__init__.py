@@ -1,0 +1,1 @@
+"""EC2's query protocol, derived from botocore's service model."""

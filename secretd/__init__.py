@@ -1,0 +1,1 @@
+"""The key manager, which implements the part of Barbican's API that load balancers need."""
