@@ -71,6 +71,9 @@ SERVICES = (
         version_table="compute_version",
     ),
     ServiceEntry(
+        "load-balancer", "balancerd", requires=("network",), version_table="balancer_version"
+    ),
+    ServiceEntry(
         "orchestration", "stackd", requires=("compute-api",), version_table="stack_version"
     ),
     ServiceEntry(

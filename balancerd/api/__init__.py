@@ -1,0 +1,1 @@
+"""The routes and handlers of the Load Balancer API."""

@@ -1,0 +1,1 @@
+"""Queries and changes of load balancer rows."""

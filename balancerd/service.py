@@ -1,0 +1,15 @@
+"""The state of the load balancer service."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from core.service.base import BaseService
+from networkd.port_api import PortAPI
+
+
+@dataclass(frozen=True)
+class Service(BaseService):
+    """The load balancer service and the APIs of the services below it."""
+
+    networks: PortAPI
