@@ -13,6 +13,7 @@ import msgspec
 import sqlalchemy as sa
 
 from core.api.context import RequestContext
+from core.api.visibility import is_admin
 from core.auth.service_token import SERVICE
 from core.json_types import JsonObject
 from core.sql import rows
@@ -120,6 +121,20 @@ class PortAPI:
         subnet_rows = await rows.filter_in(db, network.subnet, "id", ids) if ids else []
         return {row["id"]: subnet_of(row) for row in subnet_rows}
 
+    async def usable_network_of(
+        self, db: Connection, context: RequestContext, subnet_id: str, project_id: str
+    ) -> str | None:
+        """Return the ID of a subnet's network if a project may have ports on it, or else None.
+
+        The network must belong to the project or be shared, unless the caller is an administrator.
+        """
+        if (subnet := await rows.by_id(db, network.subnet, subnet_id)) is None:
+            return None
+        row = await networks.get(db, subnet["network_id"])
+        is_usable = row["project_id"] == project_id or row["shared"]
+        caller = context.with_policy(self._service.policy)
+        return row["id"] if is_usable or is_admin(caller) else None
+
     async def group_ids(
         self, db: Connection, context: RequestContext, names: Sequence[str]
     ) -> list[str]:
@@ -198,6 +213,7 @@ class PortAPI:
         project_id: str,
         group_ids: Sequence[str] = (),
         address: str = "",
+        subnet_id: str = "",
     ) -> Port:
         """Create a port in a project and bind it.
 
@@ -215,8 +231,9 @@ class PortAPI:
             body["dns_name"] = binding.hostname
         if group_ids:
             body["security_groups"] = list(group_ids)
-        if address:
-            body["fixed_ips"] = [{"ip_address": address}]
+        if address or subnet_id:
+            fixed_ip = {"ip_address": address, "subnet_id": subnet_id}
+            body["fixed_ips"] = [{name: value for name, value in fixed_ip.items() if value}]
         owner = pop_owner_project(caller, {"project_id": project_id})
         values: PortValues = {
             **self._ports.attributes.decode_new(body, owner),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from balancerd.db import operating
 from balancerd.db.tree import CHILD_TABLES
 from balancerd.service import Service
 from balancerd.tables.tree import LoadBalancerRow, loadbalancer
@@ -50,6 +51,8 @@ async def finish_change(
     await rows.update(
         db, loadbalancer, balancer["id"], {**changes, "applied_version": balancer["version"]}
     )
+    if not failed:
+        await operating.refresh(db, balancer["id"])
 
 
 async def purge(db: Connection, service: Service, balancer: LoadBalancerRow) -> None:

@@ -47,6 +47,7 @@ class LoadBalancerRow(ResourceRow):
     vip_port_id: Indexed
     vip_subnet_id: str
     vip_network_id: str
+    vip_sg_ids: list[str]
     owns_vip_port: bool
     host: Annotated[str, column(255, index=True)] | None
     version: int
@@ -82,6 +83,17 @@ class ListenerRow(ResourceRow):
     bytes_out: int
     request_errors: int
     total_connections: int
+
+
+class CertificateRow(TypedDict):
+    """A copy of a listener's certificate and key, sealed with the listener's ID as its name.
+
+    With the copy, the listener still works after its secret is deleted or has expired.
+    """
+
+    listener_id: Annotated[str, reference("balancer_listener.id", primary_key=True)]
+    reference: Annotated[str, column(255, primary_key=True)]
+    sealed: bytes
 
 
 class SessionPersistence(TypedDict):
@@ -171,6 +183,7 @@ listener = define_table(
     ListenerRow,
     sa.UniqueConstraint("loadbalancer_id", "protocol_port"),
 )
+certificate = define_table("balancer_certificate", metadata, CertificateRow)
 member = define_table("balancer_member", metadata, MemberRow)
 healthmonitor = define_table("balancer_healthmonitor", metadata, HealthMonitorRow)
 l7policy = define_table("balancer_l7policy", metadata, L7PolicyRow)

@@ -29,6 +29,7 @@ def upgrade() -> None:
         sa.Column("vip_port_id", sa.String(length=64), nullable=False),
         sa.Column("vip_subnet_id", sa.String(length=64), nullable=False),
         sa.Column("vip_network_id", sa.String(length=64), nullable=False),
+        sa.Column("vip_sg_ids", sa.JSON(), nullable=False),
         sa.Column("owns_vip_port", sa.Boolean(), nullable=False),
         sa.Column("host", sa.String(length=255), nullable=True),
         sa.Column("version", sa.BigInteger(), nullable=False),
@@ -242,6 +243,19 @@ def upgrade() -> None:
             batch_op.f("ix_balancer_member_project_id"), ["project_id"], unique=False
         )
 
+    op.create_table(
+        "balancer_certificate",
+        sa.Column("listener_id", sa.String(length=64), nullable=False),
+        sa.Column("reference", sa.String(length=255), nullable=False),
+        sa.Column("sealed", sa.LargeBinary(), nullable=False),
+        sa.ForeignKeyConstraint(
+            ["listener_id"],
+            ["balancer_listener.id"],
+            name=op.f("fk_balancer_certificate_listener_id"),
+            ondelete="CASCADE",
+        ),
+        sa.PrimaryKeyConstraint("listener_id", "reference", name=op.f("pk_balancer_certificate")),
+    )
     op.create_table(
         "balancer_l7policy",
         sa.Column("id", sa.String(length=64), nullable=False),

@@ -1,0 +1,51 @@
+"""Protection of load balancers' ports, which only services may create, rebind or delete."""
+
+from __future__ import annotations
+
+from core.api.context import RequestContext
+from core.auth.service_token import is_service
+from core.json_types import JsonObject
+from core.sql.database import Connection
+from networkd.db import ports
+from networkd.fault import in_use
+from networkd.tables.port import PortRow
+
+OWNER = "Octavia"  # The device owner of a VIP port, and the prefix for a balancer's other ports.
+
+
+def is_protected(context: RequestContext, device_owner: str) -> bool:
+    """Return True if the device owner is a load balancer and the caller is not a service."""
+    return device_owner.startswith(OWNER) and not is_service(context.identity)
+
+
+def check_owner(context: RequestContext, device_owner: str) -> None:
+    """Raise a 409 fault if a client sets the device owner of load balancers."""
+    if is_protected(context, device_owner):
+        raise in_use(
+            "UnsupportedPortDeviceOwner",
+            f"Operation is not supported for device_owner {device_owner}: these ports are managed "
+            "by the load balancer service.",
+        )
+
+
+async def check_update(
+    db: Connection, context: RequestContext, row: PortRow, changes: JsonObject
+) -> None:
+    """Raise a 409 fault if a client changes the device, host or addresses of a balancer's port."""
+    if not is_protected(context, row["device_owner"]):
+        check_owner(context, changes.get("device_owner", ""))
+        return
+    fixed = {
+        "device_id": row["device_id"],
+        "device_owner": row["device_owner"],
+        "binding:host_id": row["host"],
+        "mac_address": row["mac_address"],
+        "fixed_ips": ports.fixed_ips_of(await ports.addresses_of(db, row["id"])),
+    }
+    for name, value in fixed.items():
+        if changes.get(name, value) != value:
+            raise in_use(
+                "ServicePortInUse",
+                f"Cannot change {name} of port {row['id']}, because the port belongs to load "
+                f"balancer {row['device_id']}.",
+            )
