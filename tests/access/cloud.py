@@ -242,7 +242,9 @@ class VictimCloud:
                 created = next(iter(created.values()))
             if isinstance(created, list):
                 created = created[0]
-            self._things[kind] = str(created[spec.name])
+            name = str(created[spec.name])
+            # Barbican identifies a resource by its URL, which ends with the ID.
+            self._things[kind] = name.rpartition("/")[2] if spec.name.endswith("_ref") else name
             if spec.bytes:
                 path = self.filled(spec.bytes)
                 assert self.call(token, "PUT", spec.service, path, "bytes").status == 204
