@@ -28,6 +28,8 @@ class ServiceEntry(NamedTuple):
         daemon: The name of the supervised process that only this service needs.
         optional: Whether `--without` accepts the service.
         version_table: The table that holds the Alembic revision, if the service has tables.
+        follows: Whether disabling a required service also disables this one. A service that is
+            newer than its requirement needs this, because existing settings cannot name it.
     """
 
     name: str
@@ -36,6 +38,7 @@ class ServiceEntry(NamedTuple):
     daemon: str = ""
     optional: bool = True
     version_table: str = ""
+    follows: bool = False
 
     def load(self) -> ServiceDefinition[Any]:
         """Import the service and return its definition."""
@@ -75,6 +78,14 @@ SERVICES = (
         "load-balancer", "balancerd", requires=("network",), version_table="balancer_version"
     ),
     ServiceEntry(
+        "ec2",
+        "ec2d",
+        requires=("compute-api",),
+        optional=False,
+        version_table="ec2_version",
+        follows=True,
+    ),
+    ServiceEntry(
         "orchestration", "stackd", requires=("compute-api",), version_table="stack_version"
     ),
     ServiceEntry(
@@ -93,6 +104,15 @@ OPTIONAL = tuple(entry.name for entry in SERVICES if entry.optional)
 COMPUTE = "compute"  # Not a service: `--without compute` disables the guests of one machine.
 
 
+def disabled_services(without: Collection[str]) -> set[str]:
+    """Return the names in `without`, and those of the services that require one of them."""
+    disabled = set(without)
+    for entry in SERVICES:
+        if not disabled.isdisjoint(entry.requires):
+            disabled.add(entry.name)
+    return disabled
+
+
 def enabled_services(without: Collection[str]) -> list[ServiceEntry]:
     """Return the services that remain enabled, in the order in which they open.
 
@@ -102,10 +122,12 @@ def enabled_services(without: Collection[str]) -> list[ServiceEntry]:
     if unknown := sorted(set(without) - {COMPUTE, *OPTIONAL}):
         choices = ", ".join((COMPUTE, *OPTIONAL))
         raise Refused("UnknownService", f"cannot disable {unknown[0]}: choose from {choices}")
-    dependents: list[str] = []
-    for entry in SERVICES:
-        if entry.name not in without and not {*without, *dependents}.isdisjoint(entry.requires):
-            dependents.append(entry.name)
+    disabled = disabled_services(without)
+    dependents = [
+        entry.name
+        for entry in SERVICES
+        if entry.name in disabled and entry.name not in without and not entry.follows
+    ]
     if dependents:
         options = " ".join(f"--without {name}" for name in dependents)
         names = ", ".join(name for name in OPTIONAL if name in without)
@@ -113,7 +135,7 @@ def enabled_services(without: Collection[str]) -> list[ServiceEntry]:
             "ServiceRequired",
             f"cannot run without {names}, because enabled services need them: also pass {options}",
         )
-    return [entry for entry in SERVICES if entry.name not in without]
+    return [entry for entry in SERVICES if entry.name not in disabled]
 
 
 def runs_guests(without: Collection[str]) -> bool:

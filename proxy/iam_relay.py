@@ -1,4 +1,4 @@
-"""Relay of IAM and STS requests from the object store to the API process.
+"""Relay of IAM, STS and EC2 requests from the object store to the API process.
 
 Most S3 clients use a single endpoint for all services. The relay makes no authorization decisions.
 The signature covers the host and path that the client used, so both are forwarded with the request.
@@ -15,13 +15,13 @@ from core.http.message import with_retry_after
 from core.http.origin import ORIGIN, Origin
 from core.http.server import Request, Response
 
-SERVICES = {b"/iam/aws4_request": "iam", b"/sts/aws4_request": "sts"}
+SERVICES = {f"/{name}/aws4_request".encode(): name for name in ("iam", "sts", "ec2")}
 FORM_BYTES_MAX = 256 * 1024
 _DROPPED_HEADERS = frozenset({"connection", "content-length", "date", "transfer-encoding"})
 
 
 def service_of(request: Request) -> str:
-    """Return "iam" or "sts" if a request is signed for that service, otherwise ""."""
+    """Return "iam", "sts" or "ec2" if a request is signed for that service, otherwise ""."""
     if request.method != "POST" or request.path != "/":
         return ""
     authorization = request.headers.get(b"authorization", b"")
@@ -43,11 +43,11 @@ class IamRelay:
         self._api = api
 
     async def handle(self, request: Request) -> Response:
-        """Forward a request and return the response from IAM or STS."""
+        """Forward a request and return the response of the API process."""
         try:
             body = await request.body.read_all(FORM_BYTES_MAX)
         except Refused as error:
-            return _error_response(413, "RequestEntityTooLarge", error.message)
+            return _error_response(request, 413, "RequestEntityTooLarge", error.message)
         headers = {
             name.decode("latin-1"): value.decode("latin-1")
             for name, value in request.headers.items()
@@ -58,14 +58,16 @@ class IamRelay:
         try:
             reply = await self._api.call("POST", path, body, headers=headers)
         except Unavailable as error:
-            return _error_response(503, "ServiceUnavailable", error.message)
+            return _error_response(request, 503, "ServiceUnavailable", error.message)
         response_headers = [
             pair for pair in reply.headers.items() if pair[0] not in _DROPPED_HEADERS
         ]
         return Response(reply.status, response_headers, reply.body)
 
 
-def _error_response(status: int, code: str, message: str) -> Response:
+def _error_response(request: Request, status: int, code: str, message: str) -> Response:
     error = f"<Type>Receiver</Type><Code>{code}</Code><Message>{escape(message)}</Message>"
     body = f"<ErrorResponse><Error>{error}</Error></ErrorResponse>"
+    if service_of(request) == "ec2":
+        body = f"<Response><Errors><Error>{error}</Error></Errors></Response>"
     return with_retry_after(Response(status, [("Content-Type", "text/xml")], body.encode()))

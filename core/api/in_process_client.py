@@ -15,6 +15,7 @@ from core.api.app import App
 from core.api.context import RequestContext
 from core.api.fault import JSON
 from core.api.microversion import HEADER
+from core.errors import Conflict, Forbidden, NotFound, Refused, RingstackError, Unavailable
 from core.http.message import Request
 from core.observability.request_scope import PARENT, SOURCE, current_request_id, current_source
 from core.rpc.service_server import CALLER, read_response_body
@@ -70,3 +71,27 @@ class InProcessClient:
         response = await app.handle(request)
         response_bytes = await read_response_body(response)
         return response.status, msgspec.json.decode(response_bytes) if response_bytes else None
+
+
+def error_message_of(body: Any) -> str:
+    """Extract the message from any service's error response body."""
+    while isinstance(body, dict) and body:
+        if isinstance(body.get("message"), str):
+            return str(body["message"])
+        body = next(iter(body.values()))
+    return str(body or "no reason was given")
+
+
+def error_of(status: int, body: Any) -> RingstackError:
+    """Return the exception for an error response, with the other service's message."""
+    message = f"{error_message_of(body)} (HTTP {status})"
+    if status == 403:
+        return Forbidden("Refused", message)
+    if status == 404:
+        return NotFound("NotFound", message)
+    if status == 409:
+        return Conflict("Conflict", message)
+    # 501 (not implemented) is permanent, so it is not retried.
+    if status >= 500 and status != 501:
+        return Unavailable("Neighbour", message)
+    return Refused("Refused", message)

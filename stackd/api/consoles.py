@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import quote, urlsplit
 
 from core.api.call import ApiRequest
-from stackd.resources.base import error_message_of
+from core.api.in_process_client import error_message_of
 from stackd.resources.nova_api import BASE
 from stackd.resources.registry import EXTERNAL_TYPE, RESOURCE_TYPES
 from stackd.resources.server import Server

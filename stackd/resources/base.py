@@ -16,9 +16,11 @@ from urllib.parse import quote
 
 import msgspec
 
-from core.errors import Conflict, NotFound, Refused, Unavailable
+from core.api.in_process_client import error_of
+from core.errors import Conflict, NotFound, Refused
 from core.json_types import JsonObject
 from core.sql.database import Connection
+from ec2d.mapping.cloud import Cloud
 from stackd import admin_rights
 from stackd.fault import TemplateFault
 from stackd.service import Service
@@ -164,15 +166,13 @@ class ResourceContext:
             return response
         if status == 403 and not as_admin and await self._has_admin_rights():
             return await self.request(method, target, body, version=version, as_admin=True)
-        message = f"{error_message_of(response)} (HTTP {status})"
-        if status == 404:
-            raise NotFound("NotFound", message)
-        if status == 409:
-            raise Conflict("Conflict", message)
-        # 501 (not implemented) is permanent, so it is not retried.
-        if status >= 500 and status != 501:
-            raise Unavailable("Neighbour", message)
-        raise Refused("Refused", message)
+        raise error_of(status, response)
+
+    @property
+    def cloud(self) -> Cloud:
+        """The stack's project, for the functions of `ec2d.mapping`."""
+        owner = self.stack["project_id"], self.stack["user_id"]
+        return Cloud(self.request, self.service, *owner, self.service.region)
 
     async def get(self, target: str, key: str) -> Any:
         """Send a GET with `request`, and return the value of `key` in the response."""
@@ -235,15 +235,6 @@ class ResourceContext:
         if len(matching_ids) > 1:
             raise Conflict("NoUniqueMatch", f"several {key} have the name {name}")
         return str(matching_ids[0])
-
-
-def error_message_of(body: Any) -> str:
-    """Extract the message from any service's error response body."""
-    while isinstance(body, dict) and body:
-        if isinstance(body.get("message"), str):
-            return str(body["message"])
-        body = next(iter(body.values()))
-    return str(body or "no reason was given")
 
 
 class ResourceType:

@@ -14,6 +14,10 @@ from botocore.model import OperationModel
 from botocore.parsers import create_parser
 from botocore.serialize import create_serializer
 
+import ec2d.app
+import ec2d.migrations
+import ec2d.rules
+import ec2d.service
 from apid.iam.app import run_for_stack
 from apid.iam.rules import RULES as IAM_RULES
 from authd.service import Service as Authority
@@ -81,7 +85,7 @@ def call_service(harness: OrchestrationHarness, method: str, path: str, body: An
 class OrchestrationHarness(ComputeHarness):
     """A harness whose `stack` calls the Orchestration API and `aws` CloudFormation."""
 
-    schemas = (*ComputeHarness.schemas, SCHEMA)
+    schemas = (*ComputeHarness.schemas, ec2d.migrations.SCHEMA, SCHEMA)
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
@@ -130,6 +134,17 @@ class OrchestrationHarness(ComputeHarness):
         query_app = QUERY_API.create_app(self.stackd, signed, "http://cloud.test:5000")
         self.apps[query_app.prefix] = query_app
         self.stack_worker = create_worker(self.stackd)
+        self.run(migrate(self.database, ec2d.migrations.SCHEMA))
+        self.ec2d = ec2d.service.Service(
+            self.env,
+            self.database,
+            Policy(ec2d.rules.RULES, directory / "policy" / "ec2.yaml"),
+            "localhost",
+            self.service.apps,
+            self.queues.account_of,
+            "RegionOne",
+        )
+        self.apps["/ec2"] = ec2d.app.API.create_app(self.ec2d, signed, "http://cloud.test:5000")
 
     async def roles_of(self, db: Connection, project_id: str, user_id: str) -> frozenset[str]:
         """Return a user's roles, as `stackd.service.Service` requires."""

@@ -1,0 +1,20 @@
+"""The table of all implemented actions. Importing it loads every handler."""
+
+from __future__ import annotations
+
+from importlib import import_module
+
+from ec2d.actions.base import Action
+
+MODULES = (
+    "tags",
+    # Compute and storage
+    # Networking
+    # Launch templates
+    # Instance profiles
+)
+ACTIONS: dict[str, Action] = {
+    name: action
+    for module in MODULES
+    for name, action in import_module(f"ec2d.actions.{module}").ACTIONS.items()
+}

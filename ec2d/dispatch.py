@@ -1,0 +1,138 @@
+"""The execution of one EC2 request: parsing, authorization, the transaction and errors."""
+
+from __future__ import annotations
+
+from functools import cache, partial
+from typing import Any
+
+import msgspec
+
+from core.api import audit
+from core.api.call import ApiRequest, ApiResponse
+from core.api.context import RequestContext
+from core.api.in_process_client import error_of
+from core.api.query_protocol import FORM, QueryFault
+from core.errors import Forbidden, OverQuota, Refused
+from core.json_types import JsonObject
+from ec2d import client_tokens
+from ec2d.actions.base import Ec2Request
+from ec2d.actions.registry import ACTIONS
+from ec2d.mapping.cloud import Cloud
+from ec2d.protocol.model import load_model
+from ec2d.protocol.request import parse_request, reject_unsupported
+from ec2d.protocol.response import XML, result_elements, success_document
+from ec2d.protocol.shapes import Model
+from ec2d.rules import CHANGE, DESCRIBE
+from ec2d.service import Service
+
+# EC2's codes for the errors of the OpenStack APIs that a handler did not translate.
+GENERIC_CODES = {
+    "NotFound": "InvalidParameterValue",
+    "Conflict": "IncorrectState",
+    "Refused": "InvalidParameterValue",
+}
+
+
+@cache
+def service_model() -> Model:
+    """Return the model of the implemented actions. The first call takes about 0.1 s."""
+    return load_model(ACTIONS)
+
+
+async def dispatch(service: Service, call: ApiRequest) -> ApiResponse:
+    """Run the action that a request names.
+
+    Raises:
+        QueryFault: The request is invalid or denied, or the action fails.
+    """
+    form = call.request.context[FORM]
+    name, model = form.get("Action", ""), service_model()
+    if not name:
+        raise QueryFault("MissingAction", "The request must contain the parameter Action")
+    if name not in model.operations:
+        text = f"The action {name[:80]} is not valid for this web service."
+        raise QueryFault("InvalidAction", text)
+    if name not in ACTIONS:
+        raise QueryFault("UnsupportedOperation", f"The action {name} is not supported.")
+    only_reads = name.startswith(("Describe", "Get"))
+    identity, rule = call.identity, DESCRIBE if only_reads else CHANGE
+    # Access rules name OpenStack paths, which the in-process calls would bypass.
+    if identity.access_limited or not identity.project_id or not call.is_allowed(rule):
+        text = f"You are not authorized to perform this operation: ec2:{name}."
+        raise QueryFault("UnauthorizedOperation", text, 403)
+    try:
+        parameters = parse_request(model, name, form)
+        reject_unsupported(name, parameters, f"DryRun ClientToken {ACTIONS[name].parameters}")
+        request = await _request_of(service, call, parameters)
+        run = partial(_run_handler, name, request)
+        if only_reads:
+            elements = await run()
+            _end_dry_run(parameters)
+        else:
+            async with service.database.shared_transaction() as db:
+                elements = await client_tokens.run_once(db, name, request, run)
+                _end_dry_run(parameters)
+    except Refused as error:
+        raise _fault_of(error) from None
+    headers = (XML, ("x-amzn-RequestId", call.request_id))
+    return ApiResponse(success_document(name, elements, call.request_id), headers=headers)
+
+
+async def _run_handler(name: str, request: Ec2Request) -> str:
+    result = await ACTIONS[name].handler(request)
+    if created := _ids_in(result):
+        request.call.request.context[audit.RESOURCE_ID] = ",".join(created[: audit.IDS_MAX])
+    return result_elements(service_model(), name, result)
+
+
+def _ids_in(value: Any, depth: int = 2) -> list[str]:
+    """Return the first ID of each resource in a result, for the audit log."""
+    if isinstance(value, list):
+        return [found for item in value for found in _ids_in(item, depth)]
+    if not isinstance(value, dict) or not depth:
+        return []
+    names = (
+        name for name in value if name.endswith("Id") and name not in {"OwnerId", "ReservationId"}
+    )
+    if own := next((value[name] for name in names if value[name]), None):
+        return [str(own)]
+    return _ids_in(list(value.values()), depth - 1)
+
+
+def _end_dry_run(parameters: JsonObject) -> None:
+    """Raise the fault that reports a successful dry run, which also rolls its changes back."""
+    if parameters.get("DryRun"):
+        text = "Request would have succeeded, but DryRun flag is set."
+        raise QueryFault("DryRunOperation", text, 412)
+
+
+async def _request_of(service: Service, call: ApiRequest, parameters: JsonObject) -> Ec2Request:
+    # An account is one project. The admin role would show and change other projects' resources.
+    roles = set(call.identity.roles)
+    if "admin" in roles:
+        roles |= {"member", "reader"}
+    identity = msgspec.structs.replace(
+        call.identity, roles=tuple(sorted(roles - {"admin", "service"}))
+    )
+    context = RequestContext(service.policy, identity, request_id=call.request_id)
+
+    async def send(method: str, target: str, body: Any = None, *, version: str = "") -> Any:
+        status, response = await service.apps.request(
+            context, method, target, body, version=version
+        )
+        if status >= 400:
+            raise error_of(status, response)
+        return response
+
+    cloud = Cloud(send, service, identity.project_id, identity.user_id, service.region)
+    account_number = await service.account_number_of(identity.project_id)
+    return Ec2Request(parameters, cloud, account_number, service, call)
+
+
+def _fault_of(error: Refused) -> QueryFault:
+    is_generic = error.code in GENERIC_CODES
+    if isinstance(error, OverQuota) or (is_generic and "quota" in error.message.lower()):
+        return QueryFault("ResourceLimitExceeded", error.message)
+    if isinstance(error, Forbidden):
+        return QueryFault("UnauthorizedOperation", error.message, 403)
+    return QueryFault(GENERIC_CODES.get(error.code, error.code), error.message)

@@ -1,0 +1,102 @@
+"""Tests for tags, and for the filters, pages, dry runs and errors that all actions share."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from core.sql import rows
+from ec2d.app import clean_up
+from ec2d.mapping import ids
+from ec2d.tables import record
+from tests.support.ec2_client import ec2_client, error_code
+from tests.support.orchestration_harness import OrchestrationHarness, call_service
+
+NETWORKS = "/network/v2.0/networks"
+
+
+def create_network(site: OrchestrationHarness, name: str = "") -> tuple[str, str]:
+    """Create a network through Neutron, and return its path and its EC2 ID."""
+    uuid = call_service(site, "POST", NETWORKS, {"network": {"name": name}})["network"]["id"]
+    return f"{NETWORKS}/{uuid}", ids.VPC.ec2_id(uuid)
+
+
+def as_tags(tags: dict[str, str]) -> list[dict[str, str]]:
+    return [{"Key": key, "Value": value} for key, value in tags.items()]
+
+
+def tags_of(ec2: Any, resource_id: str, **filters: str) -> dict[str, str]:
+    named = {"resource-id": resource_id, **filters}
+    response = ec2.describe_tags(Filters=[{"Name": k, "Values": [v]} for k, v in named.items()])
+    return {tag["Key"]: tag["Value"] for tag in response["Tags"]}
+
+
+def test_tags_are_stored_on_the_openstack_resource(site: OrchestrationHarness, ec2: Any) -> None:
+    path, vpc = create_network(site, "first")
+    assert tags_of(ec2, vpc) == {"Name": "first"}
+    tags = {"Name": "second", "team": "a=b", "a=b": "<c>", "long": "x" * 256}
+    ec2.create_tags(Resources=[vpc], Tags=as_tags(tags))
+    assert tags_of(ec2, vpc) == tags
+    network = call_service(site, "GET", path)["network"]
+    assert (network["name"], network["tags"]) == ("second", ["team=a=b"])
+
+    ec2.delete_tags(Resources=[vpc], Tags=[{"Key": "Name"}, {"Key": "team", "Value": "other"}])
+    assert set(tags_of(ec2, vpc)) == {"team", "a=b", "long"}
+    ec2.delete_tags(Resources=[vpc])
+    assert tags_of(ec2, vpc) == {}
+    call_service(site, "PUT", path, {"network": {"name": "third"}})
+    assert tags_of(ec2, vpc) == {"Name": "third"}
+
+
+def test_records_of_deleted_resources_are_removed(site: OrchestrationHarness, ec2: Any) -> None:
+    (path, deleted), (_, kept) = create_network(site), create_network(site)
+    ec2.create_tags(Resources=[deleted, kept], Tags=as_tags({"a=b": "c"}))
+    call_service(site, "DELETE", path)
+
+    async def remaining() -> int:
+        await clean_up(site.ec2d)
+        async with site.database.read() as db:
+            return await rows.count(db, record)
+
+    assert site.run(remaining()) == 1
+    assert tags_of(ec2, kept) == {"a=b": "c"}
+
+
+def test_failed_action_and_dry_run_change_nothing(site: OrchestrationHarness, ec2: Any) -> None:
+    _, vpc = create_network(site)
+    create, tags = ec2.create_tags, as_tags({"a": "b"})
+    assert error_code(create, Resources=[vpc], Tags=tags, DryRun=True) == "DryRunOperation"
+    missing = "vpc-" + "1" * 17
+    assert error_code(create, Resources=[vpc, missing], Tags=tags) == "InvalidVpcID.NotFound"
+    assert error_code(create, Resources=["vpc-x"], Tags=tags) == "InvalidVpcID.Malformed"
+    reserved, many = as_tags({"aws:a": "b"}), as_tags({str(n): "" for n in range(51)})
+    assert error_code(create, Resources=[vpc], Tags=reserved) == "InvalidParameterValue"
+    assert error_code(create, Resources=[vpc], Tags=many) == "TagLimitExceeded"
+    assert tags_of(ec2, vpc) == {}
+
+
+def test_an_account_is_one_project(site: OrchestrationHarness) -> None:
+    _, vpc = create_network(site, "private")
+    request = {"Resources": [vpc], "Tags": as_tags({"a": "b"})}
+    for who in ("other", "admin"):
+        client = ec2_client(site, who)
+        assert error_code(client.create_tags, **request) == "InvalidVpcID.NotFound"
+        assert tags_of(client, vpc) == {}
+    reader = ec2_client(site, "demo:reader")
+    assert error_code(reader.create_tags, **request, DryRun=True) == "UnauthorizedOperation"
+    assert tags_of(reader, vpc) == {"Name": "private"}
+
+
+def test_filters_and_pages(site: OrchestrationHarness, ec2: Any) -> None:
+    _, vpc = create_network(site)
+    tags = {"a": "x*", "b": "xy", "c": "[x]", "d": "X", "e": "x\\"}
+    ec2.create_tags(Resources=[vpc], Tags=as_tags(tags))
+    expected = {"x*": "abe", "x\\*": "a", "?": "d", "[x]": "c", "x\\\\": "e", "*" * 99 + "z": ""}
+    for value, keys in expected.items():
+        assert "".join(tags_of(ec2, vpc, value=value)) == keys
+    assert tags_of(ec2, vpc, **{"tag:b": "x?"}) == {"b": "xy"}
+    unknown = [{"Name": "colour", "Values": ["red"]}]
+    assert error_code(ec2.describe_tags, Filters=unknown) == "InvalidParameterValue"
+    assert error_code(ec2.describe_tags, NextToken="AAAA") == "InvalidPaginationToken"
+    own = [{"Name": "resource-id", "Values": [vpc]}]
+    pages = ec2.get_paginator("describe_tags").paginate(Filters=own, MaxResults=2)
+    assert ["".join(tag["Key"] for tag in page["Tags"]) for page in pages] == ["ab", "cd", "e"]
