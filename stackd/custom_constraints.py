@@ -26,17 +26,21 @@ from stackd.template.resolver import UNKNOWN
 
 CHECKS_MAX = 200  # Maximum number of checks per template.
 COMPUTE, NETWORK, VOLUME = "/compute/v2.1", "/network/v2.0", "/volume/v3"
+BALANCER, KEY_MANAGER = "/load-balancer/v2/lbaas", "/key-manager/v1"
 LIST_LOOKUPS = {  # Constraint -> (list path, response key), for lookups by ID or name.
     "glance.image": ("/image/v2/images", "images"),
     "nova.network": (f"{NETWORK}/networks", "networks"),
     "neutron.security_group": (f"{NETWORK}/security-groups", "security_groups"),
     "cinder.vtype": (f"{VOLUME}/types", "volume_types"),
+    "octavia.l7policy": (f"{BALANCER}/l7policies", "l7policies"),
     **{
         f"{service}.{noun}": (f"{base}/{noun}s", f"{noun}s")
         for service, base, nouns in (
             ("nova", COMPUTE, "flavor server"),
             ("neutron", NETWORK, "network port router subnet subnetpool"),
             ("cinder", VOLUME, "backup snapshot volume"),
+            ("octavia", BALANCER, "listener loadbalancer pool"),
+            ("neutron.lbaas", BALANCER, "listener loadbalancer pool"),
             ("keystone", "/identity/v3", "domain group project role service user"),
         )
         for noun in nouns.split()
@@ -46,6 +50,8 @@ DIRECT_LOOKUPS = {  # Resources whose name is their ID.
     "nova.keypair": f"{COMPUTE}/os-keypairs",
     "nova.host": f"{COMPUTE}/os-hosts",
     "keystone.region": "/identity/v3/regions",
+    "barbican.container": f"{KEY_MANAGER}/containers",
+    "barbican.secret": f"{KEY_MANAGER}/secrets",
 }
 LABEL = r"(?!-)[A-Za-z0-9-]{1,63}(?<!-)"
 # Each validator returns a true value for valid input, or raises ValueError.
@@ -123,6 +129,11 @@ async def _is_satisfied(
     try:
         if constraint_name in FORMAT_VALIDATORS:
             return bool(await context.service.offload(FORMAT_VALIDATORS[constraint_name], value))
+        if constraint_name == "neutron.lbaas.provider":
+            providers = await context.get(f"{BALANCER}/providers", "providers")
+            return any(provider["name"] == value for provider in providers)
+        if constraint_name.startswith("barbican."):  # The value may be a URL that ends in the ID.
+            value = value.rstrip("/").rpartition("/")[2]
         if constraint_name in DIRECT_LOOKUPS:
             return bool(
                 await context.request(

@@ -214,6 +214,8 @@ class TemplateInfo(Handlers):
             names = await self._service.offload(_matching_types, pattern)
         except TemplateFault as error:
             raise invalid(error) from None
+        has_api = self._service.apps.has
+        names = [name for name in names if not unsupported.disabled_service(name, has_api)]
         if call.query.get("support_status") not in {None, SUPPORTED}:
             names = []
         if call.query.flag("with_description"):
@@ -231,6 +233,10 @@ class TemplateInfo(Handlers):
             text = f"The Resource Type ({name[:255]}) could not be found."
             text += did_you_mean(name, RESOURCE_TYPES)
             raise StackFault(404, "EntityNotFound", text)
+        try:
+            unsupported.check_enabled(name, "", self._service.apps.has)
+        except TemplateFault as error:
+            raise invalid(error) from None
         return RESOURCE_TYPES[name]
 
     async def schema(self, call: ApiRequest) -> dict[str, Any]:

@@ -27,6 +27,7 @@ COLLECTIONS = {
         name: f"/network/v2.0/{name}s"
         for name in ("network", "port", "router", "subnet", "subnetpool")
     },
+    **{name: f"/load-balancer/v2/lbaas/{name}s" for name in ("listener", "loadbalancer", "pool")},
     **{name: f"/identity/v3/{name}s" for name in IDENTITY_TYPES},
 }
 

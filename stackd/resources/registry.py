@@ -16,6 +16,7 @@ from stackd.resources import (
     amazon_scaling,
     amazon_stack,
     amazon_user,
+    barbican,
     container,
     deployment,
     heat,
@@ -24,6 +25,7 @@ from stackd.resources import (
     nested,
     network,
     nova_admin,
+    octavia,
     quota,
     resource_chain,
     router,
@@ -61,6 +63,7 @@ RESOURCE_TYPES: Mapping[str, ResourceType] = {
     **amazon_scaling.RESOURCE_TYPES,
     **amazon_stack.RESOURCE_TYPES,
     **amazon_user.RESOURCE_TYPES,
+    **barbican.RESOURCE_TYPES,
     **container.RESOURCE_TYPES,
     **deployment.RESOURCE_TYPES,
     **nova_admin.RESOURCE_TYPES,
@@ -69,6 +72,7 @@ RESOURCE_TYPES: Mapping[str, ResourceType] = {
     **nested.RESOURCE_TYPES,
     **resource_chain.RESOURCE_TYPES,
     **network.RESOURCE_TYPES,
+    **octavia.RESOURCE_TYPES,
     **quota.RESOURCE_TYPES,
     **router.RESOURCE_TYPES,
     **scaling.RESOURCE_TYPES,
@@ -204,9 +208,15 @@ def _resolved_properties(template: ResolvedTemplate, name: str) -> dict[str, Any
 
 
 def validate_resources(
-    resolved: ResolvedTemplate, warning_codes: Collection[str] = (), *, is_nested: bool = False
+    resolved: ResolvedTemplate,
+    has_api: Callable[[str], bool],
+    warning_codes: Collection[str] = (),
+    *,
+    is_nested: bool = False,
 ) -> dict[str, str]:
     """Raise TemplateFault for invalid resource properties or unknown attributes.
+
+    `has_api` returns True for the URL prefix of an enabled API, such as `/load-balancer`.
 
     An error whose code is in `warning_codes` is not raised. Its message is returned, keyed by
     resource name, and that resource is not checked further.
@@ -215,8 +225,10 @@ def validate_resources(
     allows this too, because one type often has several alternative templates.
     """
     warnings = {}
-    for name in resolved.resources:
+    for name, definition in resolved.resources.items():
         try:
+            if (target := resolved.environment.type_of(name, definition.type)) in RESOURCE_TYPES:
+                unsupported.check_enabled(target, f"resources.{name}", has_api)
             resolve_resource(resolved, name)
         except TemplateFault as error:
             if error.code not in warning_codes:

@@ -6,12 +6,14 @@ Ringstack.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from stackd.fault import TemplateFault
 
 UNAVAILABLE, ERROR_CODE = "ResourceTypeUnavailable", "99001"
 # Keyed by the service, or service extension, whose presence Heat checks first.
 _TYPES_BY_SERVICE = {
-    "Barbican": "CertificateContainer GenericContainer Order RSAContainer Secret",
+    "Barbican": "GenericContainer Order RSAContainer",
     "Blazar": "Host Lease",
     "Designate": "RecordSet Zone",
     "Ironic": "Port",
@@ -25,10 +27,7 @@ _TYPES_BY_SERVICE = {
         "QoSMinimumPacketRateRule QoSPolicy RBACPolicy Segment TaaS::TapFlow TaaS::TapService "
         "Trunk VPNService"
     ),
-    "Octavia": (
-        "AvailabilityZone AvailabilityZoneProfile Flavor FlavorProfile HealthMonitor L7Policy "
-        "L7Rule Listener LoadBalancer Pool PoolMember Quota"
-    ),
+    "Octavia": "AvailabilityZone AvailabilityZoneProfile Flavor FlavorProfile",
     "Trove": "Cluster Instance",
     "Zun": "Container",
 }
@@ -50,7 +49,6 @@ _STANDALONE_TYPES = {
         "FlowClassifier HealthMonitor LoadBalancer MeteringLabel MeteringRule NetworkGateway Pool "
         "PoolMember PortPair"
     ),
-    "OS::Neutron::LBaaS": "HealthMonitor L7Policy L7Rule Listener LoadBalancer Pool PoolMember",
     "OS::Sahara": (
         "Cluster ClusterTemplate DataSource ImageRegistry Job JobBinary NodeGroupTemplate"
     ),
@@ -66,16 +64,39 @@ SERVICES = {
 STANDALONE_TYPES = frozenset(
     f"{first}::{noun}" for first, nouns in _STANDALONE_TYPES.items() for noun in nouns.split()
 )
+# Type name prefix -> (service, API prefix) for implemented types whose service can be disabled.
+_OPTIONAL_SERVICES = {
+    "OS::Barbican::": ("barbican", "/key-manager"),
+    **dict.fromkeys(
+        ("OS::Octavia::", "OS::Neutron::LBaaS::", "AWS::ElasticLoadBalancingV2::"),
+        ("octavia", "/load-balancer"),
+    ),
+}
+
+
+def disabled_service(name: str, has_api: Callable[[str], bool]) -> str | None:
+    """Return the service that resource type `name` needs, if `has_api` reports it as disabled."""
+    for prefix, (service, api_prefix) in _OPTIONAL_SERVICES.items():
+        if name.startswith(prefix) and not has_api(api_prefix):
+            return service
+    return None
+
+
+def check_enabled(name: str, location: str, has_api: Callable[[str], bool]) -> None:
+    """Raise TemplateFault if the service that resource type `name` needs is disabled."""
+    if service := disabled_service(name, has_api):
+        raise _unavailable(service, name, "the service is disabled", location)
+
+
+def _unavailable(service: str, name: str, reason: str, location: str) -> TemplateFault:
+    text = f"HEAT-E{ERROR_CODE} Service {service} is not available for resource type {name}"
+    return TemplateFault(f"{text}, reason: {reason}", location, kind=UNAVAILABLE)
 
 
 def check(name: str, location: str) -> None:
     """Raise TemplateFault if `name` is an unimplemented Heat resource type."""
     if name in SERVICES:
-        text = (
-            f"HEAT-E{ERROR_CODE} Service {SERVICES[name]} is not available for resource type "
-            f"{name}, reason: the service is not supported"
-        )
-        raise TemplateFault(text, location, kind=UNAVAILABLE)
+        raise _unavailable(SERVICES[name], name, "the service is not supported", location)
     if name in STANDALONE_TYPES:
         raise TemplateFault(
             f"The Resource Type ({name}) is not supported.", location, kind="NotSupported"

@@ -59,7 +59,7 @@ def validate(
     validation, the resources inside these files are not checked. The result and errors are those of
     `registry.validate_resources`.
     """
-    ignored_errors = validate_resources(resolved, warning_codes)
+    ignored_errors = validate_resources(resolved, service.apps.has, warning_codes)
     template_in = functools.cache(lambda text: parse_template(load_document(text)))
     for path, resource_type, context in _nested_resources(
         service, stack, resolved, skip=ignored_errors
@@ -124,7 +124,7 @@ class _TreeValidator:
 
     def check(self, stack: StackRow, resolved: ResolvedTemplate, depth: int) -> None:
         """Validate a stack recursively, raising TemplateFault for the first error."""
-        validate_resources(resolved, is_nested=bool(depth))
+        validate_resources(resolved, self._service.apps.has, is_nested=bool(depth))
         self._chars_left -= resolved.output_size if depth else 0
         if not self._service.messaging.is_format_active():
             _reject_queues(resolved)
