@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
+from core.errors import NotFound
 from stackd.db import stacks
+from stackd.fault import TemplateFault
+from stackd.resources import target_groups
 from stackd.resources.amazon import TAGS, find_stack_resource, validate_map
 from stackd.resources.amazon_compute import Instance
 from stackd.resources.base import (
@@ -17,6 +21,7 @@ from stackd.resources.base import (
     not_implemented,
     replacing,
 )
+from stackd.resources.queue_resource import record_dropped
 from stackd.resources.scaling import (
     AMAZON_GROUP,
     MEMBER_DEFINITION,
@@ -24,6 +29,7 @@ from stackd.resources.scaling import (
     AutoScalingGroup,
     ScalingPolicy,
 )
+from stackd.resources.target_groups import ARNS, MEMBER_TYPE
 from stackd.resources.update_policy import ROLLING
 from stackd.template.definition import MEMBERS
 from stackd.template.environment import Environment
@@ -32,7 +38,6 @@ from stackd.template.resolver import has_unknown
 from stackd.template.value_checks import as_integer, check_required
 
 LAUNCH_CONFIGURATION = "AWS::AutoScaling::LaunchConfiguration"
-MEMBER_TYPE = "AWS::AutoScaling::Instance"
 INSTANCE, SCALED_RESOURCE = "AWS::EC2::Instance", "OS::Heat::ScaledResource"
 LAUNCH_ONLY = frozenset({"LaunchConfigurationName", "SubnetIds"})
 ADJUSTMENTS = {
@@ -44,6 +49,16 @@ LAUNCH_PROPERTIES = (
     *("BlockDeviceMappings", "ImageId", "InstanceType", "KeyName", "NovaSchedulerHints"),
     "UserData",
 )
+# Properties that a group passes on to its members.
+TARGET_PROPERTIES = {
+    ARNS: Property("list", change=IN_PLACE),
+    "HealthCheckType": Property(allowed=("EC2", "ELB"), change=IN_PLACE),
+    "HealthCheckGracePeriod": Property("integer", minimum=0, change=IN_PLACE),
+}
+
+
+def _target_groups(values: Mapping[str, Any]) -> list[str]:
+    return [str(arn) for arn in values.get(ARNS) or ()]
 
 
 class LaunchConfiguration(ResourceType):
@@ -71,6 +86,7 @@ class Member(Instance):
         "LaunchConfigurationName": Property(required=True, change=IN_PLACE),
         "SubnetIds": Property("list", change=IN_PLACE),
         "Tags": TAGS,
+        **TARGET_PROPERTIES,
         "RollingUpdate": Property(
             "boolean", change=IN_PLACE, description="Whether the group has a rolling update policy."
         ),
@@ -131,6 +147,50 @@ class Member(Instance):
         context.properties = Instance().validate_properties(instance_properties, "Properties")
         return await super().create(context)
 
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
+        """Update the instance, and record the target groups that it must leave."""
+        record_dropped(context, "targets", _target_groups)
+        await super().update(context, changed)
+
+    async def check_create_complete(self, context: ResourceContext) -> bool:
+        """Return True once the instance is running and is in exactly its target groups."""
+        if not await super().check_create_complete(context):
+            return False
+        for arn in _target_groups(context.properties):
+            await target_groups.register(context, arn)
+        for arn in context.data.get("dropped_targets", ()):
+            await target_groups.deregister(context, arn)
+        return True
+
+    async def start_action(self, context: ResourceContext, action: str) -> None:
+        """Fail a check if the health check type is ELB and a target group reports a failure."""
+        values = context.properties
+        age_s = (context.service.now_us() - context.row["created_us"]) / 1e6
+        is_due = action == stacks.CHECK and age_s >= (values.get("HealthCheckGracePeriod") or 0)
+        if is_due and values.get("HealthCheckType") == "ELB":
+            for arn in _target_groups(values):
+                await target_groups.check_target_health(context, arn)
+        await super().start_action(context, action)
+
+    async def remove(self, context: ResourceContext) -> None:
+        """Delete the instance. If it is in a target group, `is_deleted` does that later."""
+        if _target_groups(context.properties) or context.data.get("dropped_targets"):
+            context.data["leaving_us"] = context.service.now_us()
+        else:
+            await super().remove(context)
+
+    async def is_deleted(self, context: ResourceContext) -> bool:
+        """Leave the target groups, wait for their deregistration delay and delete the instance."""
+        if "leaving_us" in context.data:
+            arns = [*_target_groups(context.properties), *context.data.get("dropped_targets", ())]
+            delay_s = max([await target_groups.deregister(context, arn) for arn in arns], default=0)
+            if context.service.now_us() < context.data["leaving_us"] + delay_s * 1_000_000:
+                return False
+            with contextlib.suppress(NotFound):
+                async with context.service.database.shared_transaction():
+                    await super().remove(context)
+        return await super().is_deleted(context)
+
     async def release_for_replacement(self, context: ResourceContext) -> bool:
         """Return True, because a member holds no ports or addresses from its template."""
         del context
@@ -154,6 +214,9 @@ class BaseInstanceGroup(AutoScalingGroup):
         if member_type is None:
             rolling = {"RollingUpdate": True} if ROLLING in self.update_policy(context) else {}
             return {MEMBER_DEFINITION: {**definition, "properties": properties | rolling}}
+        if properties.get(ARNS):
+            text = f"{ARNS} is not supported if the resource registry overrides {member_type}"
+            raise TemplateFault(text, kind="NotSupported")
         configuration = await find_stack_resource(
             context, properties["LaunchConfigurationName"], LAUNCH_CONFIGURATION
         )
@@ -230,9 +293,8 @@ class Group(BaseInstanceGroup):
         "VPCZoneIdentifier": Property("list", change=IN_PLACE),
         "Cooldown": Property("integer", default=0, change=IN_PLACE),
         "Tags": TAGS,
-        **not_implemented(
-            "HealthCheckGracePeriod", "HealthCheckType", "InstanceId", "LoadBalancerNames"
-        ),
+        **TARGET_PROPERTIES,
+        **not_implemented("InstanceId", "LoadBalancerNames"),
     }
     attributes: ClassVar = {**AutoScalingGroup.attributes, **BaseInstanceGroup.attributes}
 
@@ -257,6 +319,7 @@ class Group(BaseInstanceGroup):
             "LaunchConfigurationName": validated["LaunchConfigurationName"],
             "SubnetIds": validated["VPCZoneIdentifier"],
             "Tags": tags,
+            **{name: validated[name] for name in TARGET_PROPERTIES if validated[name]},
         }
         native = {
             "min_size": validated["MinSize"],

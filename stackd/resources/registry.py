@@ -10,6 +10,7 @@ from stackd.db.stacks import CHECK, DELETE_REJECTED, INTERRUPTED_REASONS
 from stackd.fault import TemplateFault
 from stackd.resources import (
     alarm,
+    amazon_balancer,
     amazon_compute,
     amazon_messaging,
     amazon_network,
@@ -57,6 +58,7 @@ from stackd.template.resolver import OMITTED, UNKNOWN, has_unknown
 
 RESOURCE_TYPES: Mapping[str, ResourceType] = {
     **alarm.RESOURCE_TYPES,
+    **amazon_balancer.RESOURCE_TYPES,
     **amazon_compute.RESOURCE_TYPES,
     **amazon_messaging.RESOURCE_TYPES,
     **amazon_network.RESOURCE_TYPES,

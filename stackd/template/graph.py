@@ -83,6 +83,9 @@ def with_implicit_dependencies(
         for name in resources
         if type_names[name].removeprefix("OS::Neutron::") in ROUTING_TYPES
     }
+    gateway_attachments = {
+        name for name in resources if type_names[name] == "AWS::EC2::VPCGatewayAttachment"
+    }
     for name, resource in resources.items():
         service, _, noun = type_names[name].removeprefix("OS::").partition("::")
         implicit = set[str]()
@@ -92,6 +95,8 @@ def with_implicit_dependencies(
             )
         if noun in ROUTE_DEPENDENT_TYPES and service in {"Neutron", "Nova"}:
             implicit |= routing_resources
+        if type_names[name] == "AWS::ElasticLoadBalancingV2::LoadBalancer":
+            implicit |= gateway_attachments
         own_bit, added_bits = bits[name], 0
         for other in implicit - dependencies[name] - {name}:
             if not transitive[other] & own_bit:
