@@ -70,14 +70,17 @@ class InternalApi:
         # A separate allowance keeps a burst of uploads from throttling the project's consumers.
         with self._service.throttle.admit(f"{events.source_project_id}/events"):
             account = await self._accounts.number_of(events.source_project_id)
-            authorize = partial(_authorize, events, account)
+            if events.sender is not None and arn.account != account:
+                raise NotFound("NotFound", f"The project has no topic {events.arn}.")
+            principal, subject = events.sender or (S3_PRINCIPAL, S3_SUBJECT)
+            authorize = partial(_authorize, events, principal, account)
             if not events.bodies:
                 await project.run(_check_room)
             elif arn.service == "sqs":
                 await project.run(partial(_send, arn.name, events.bodies, authorize))
             else:
                 for message in events.bodies:
-                    await self._publisher.publish(project, arn.name, message, S3_SUBJECT, authorize)
+                    await self._publisher.publish(project, arn.name, message, subject, authorize)
         return {}
 
     async def _deliver_notification(self, request: Request, body: bytes) -> object:
@@ -94,14 +97,16 @@ class InternalApi:
         return {"message_id": await project.run(partial(_post, document, arn))}
 
 
-def _authorize(events: BucketEvents, account: str, destination: Queue | Topic) -> None:
+def _authorize(
+    events: BucketEvents, principal: str, account: str, destination: Queue | Topic
+) -> None:
     """Raise Forbidden unless a destination accepts a bucket's events."""
     if destination.fifo:
         raise Forbidden("AccessDenied", f"{events.arn} is a FIFO destination.")
     action = "sqs:SendMessage" if isinstance(destination, Queue) else "sns:Publish"
     # Without its project, the bucket is treated like the bucket of another project.
     project_id = "" if events.needs_grant else events.source_project_id
-    source = Source(S3_PRINCIPAL, events.source_arn, project_id, account)
+    source = Source(principal, events.source_arn, project_id, account)
     resource = Resource(events.arn, events.project_id, destination.attributes, destination.tags)
     if not may_deliver(source, action, resource):
         text = f"The policy of {events.arn} does not allow {action} from {events.source_arn}."

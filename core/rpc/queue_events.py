@@ -30,6 +30,9 @@ class BucketEvents(msgspec.Struct, frozen=True):
 
     With `needs_grant`, the destination's policy must allow them even within one project. Without
     `bodies`, the call only checks that the project has room for an event.
+
+    Another service publishes to a topic of `project_id` by setting `sender` to its service
+    principal and the subject. `source_arn` is then that service's resource.
     """
 
     project_id: str
@@ -38,6 +41,7 @@ class BucketEvents(msgspec.Struct, frozen=True):
     source_arn: str
     bodies: list[str]
     needs_grant: bool = False
+    sender: tuple[str, str] | None = None
 
 
 class SignedUrl(msgspec.Struct, frozen=True):

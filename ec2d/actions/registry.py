@@ -11,6 +11,7 @@ MODULES = (
     # Compute and storage
     # Networking
     # Launch templates
+    "launch_templates",
     # Instance profiles
 )
 ACTIONS: dict[str, Action] = {

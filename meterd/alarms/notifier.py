@@ -18,11 +18,11 @@ from core.http.ssrf import parse_url
 from core.jobs.queue import Job, JobQueue, Requester
 from core.jobs.worker import Finish, JobHandler
 from core.json_types import JsonObject
-from core.rpc.queue_events import send_document
+from core.rpc.queue_events import send_document, send_events
 from core.sql import rows
 from core.sql.database import Connection, after_commit
 from core.timestamps import format_naive_short
-from meterd.alarms import action, alarms, email_action, queue_action
+from meterd.alarms import action, alarms, email_action, queue_action, topic_action
 from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision
 from meterd.service import Service
@@ -149,6 +149,9 @@ async def _deliver(service: Service, row: JobRow, url: str, payload: JsonObject)
     if queue_action.is_queue_action(url):
         await _post_to_queue(service, row, url, payload)
         return
+    if topic_action.ARN.fullmatch(url):
+        await _publish(service, row, url, payload)
+        return
     target = action.internal_action(url)
     if target is not None:
         await _send_signal(service, row, target, payload)
@@ -185,6 +188,17 @@ async def _post_to_queue(service: Service, row: JobRow, url: str, payload: JsonO
     if document.signed_url is None:
         await _require_write_access(service, row)
     await send_document(service.queues, document)
+
+
+async def _publish(service: Service, row: JobRow, arn: str, payload: JsonObject) -> None:
+    """Publish a state change to an SNS topic. As in CloudWatch, a repeated state is not sent."""
+    if service.queues is None:
+        raise Refused("Disabled", "message queues are disabled")
+    if payload["previous"] != payload["current"]:
+        await _require_write_access(service, row)
+        time = format_naive_short(row["created_us"])
+        events = topic_action.events_of(arn, row["project_id"], payload, time)
+        await send_events(service.queues, events)
 
 
 async def _require_write_access(service: Service, row: JobRow) -> None:

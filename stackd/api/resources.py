@@ -324,7 +324,7 @@ class Resources(Handlers):
         )
         event_row: ResourceRow = {
             **row,
-            "action": "SIGNAL",
+            "action": stacks.SIGNAL,
             "status": stacks.COMPLETE,
             "reason": masked_reason or reason,
         }

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from core.api.call import ApiRequest
-from stackd import sources
+from stackd import image_catalog, sources
 from stackd.admin_rights import contributing_admins
 from stackd.api.lookup import stack_owner
 from stackd.api.stack_validation import stored_definition
@@ -30,6 +30,8 @@ async def requested_definition(
     definition = await exports.with_imports_and_region(
         service, call.identity.project_id, definition
     )
+    inputs = definition.template, definition.files, definition.environment.parameters
+    images = await image_catalog.load(service, call, inputs)
     contributors = [] if previous is None else [previous.admins]
     contributors += [()] if is_fetched else []
     # The CloudFormation API passes on the administrators that supplied the input.
@@ -42,7 +44,7 @@ async def requested_definition(
     if previous is not None:
         hiders = hiders or previous.hiders
         definition = msgspec.structs.replace(definition, secrets=previous.secrets)
-    return msgspec.structs.replace(definition, admins=admins, hiders=hiders)
+    return msgspec.structs.replace(definition, admins=admins, hiders=hiders, images=images)
 
 
 async def definition_to_store(

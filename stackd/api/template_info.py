@@ -130,7 +130,7 @@ class TemplateInfo(Handlers):
     def _validate(
         self, call: ApiRequest, definition: StackDefinition, warning_codes: Collection[str]
     ) -> tuple[dict[str, Any], ResolvedTemplate]:
-        definition = msgspec.structs.replace(definition, region=self._service.region)
+        definition = msgspec.structs.replace(definition, region=self._service.region, images=None)
         template = parse_template(definition.template)
         supplied = definition.environment.parameter_defaults | definition.environment.parameters
         unknown = [

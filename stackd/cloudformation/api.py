@@ -27,6 +27,7 @@ from core.api.query_protocol import (
 from core.api.route import OWN, Route
 from core.errors import Refused
 from core.sql import rows
+from stackd import image_catalog
 from stackd.api import hidden_parameters
 from stackd.api.view import mask_credentials, masked, resolve_or_none, text_of
 from stackd.cloudformation import change_sets, view
@@ -223,7 +224,9 @@ class CloudFormation:
         async with self._database.read() as db:
             row = await find_stack(db, call, params.get("StackName"))
         body = request_body(params, reusable_stack(call, row))
-        if await self._service.offload(changes_nothing, row, body):
+        images = await image_catalog.load(self._service, call, body)
+        has_same_images = images == row["definition"].get("images", {})
+        if has_same_images and await self._service.offload(changes_nothing, row, body):
             raise invalid(NO_UPDATE)
         if "DisableRollback" in params:
             body["disable_rollback"] = is_true(params["DisableRollback"])
@@ -286,6 +289,7 @@ class CloudFormation:
         if is_withheld and "Parameters" in description:
             for entry in description["Parameters"]:
                 entry["ParameterValue"] = view.HIDDEN
+                entry.pop("ResolvedValue", None)
             for entry in description["Outputs"]:
                 entry["OutputValue"] = await self._service.offload(
                     masked, row["definition"], entry["OutputValue"]

@@ -10,6 +10,7 @@ import msgspec
 from core.api.call import ApiRequest
 from core.api.query_protocol import QueryFault, invalid
 from core.sql import rows
+from stackd import image_catalog
 from stackd.admin_rights import contributing_admins
 from stackd.api.view import resolve_or_none
 from stackd.cloudformation import change_sets, view
@@ -65,6 +66,8 @@ class ChangeSetActions:
         body["admins"] = contributing_admins(call.identity, call.identity.project_id, *contributors)
         body["hiders"] = contributing_admins(call.identity, call.identity.project_id)
         definition = await self._service.offload(build_definition, body)
+        images = await image_catalog.load(self._service, call, body)
+        definition = msgspec.structs.replace(definition, images=images)
         if row is None:
             project_id = call.identity.project_id
             preview_body = {**body, "stack_name": params["StackName"]}
@@ -161,6 +164,7 @@ class ChangeSetActions:
         definition: StoredDefinition = msgspec.to_builtins(
             await self._service.offload(build_definition, row["request"])
         )
+        definition["images"] = await image_catalog.load(self._service, call, row["request"])
         updated_row: StackRow = {
             **stack,
             "definition": {**stack["definition"], **definition, "imports": {}},

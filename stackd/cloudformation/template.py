@@ -10,6 +10,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from stackd.cloudformation import image_parameters
 from stackd.fault import TemplateFault
 from stackd.template.hot import (
     DELETION_POLICIES,
@@ -31,9 +32,8 @@ UNSUPPORTED_SECTIONS = frozenset({"Hooks", "Rules", "Transform"})
 NAME = re.compile(r"[A-Za-z0-9]{1,255}")
 RESOURCE_KEYS = frozenset(
     {"Condition", "DeletionPolicy", "DependsOn", "Description", "Metadata", "Properties", "Type"}
-    | {"UpdatePolicy", "UpdateReplacePolicy"}
+    | {"CreationPolicy", "UpdatePolicy", "UpdateReplacePolicy"}
 )
-UNSUPPORTED_RESOURCE_KEYS = frozenset({"CreationPolicy"})
 TYPES = {
     "Boolean": "boolean",
     "CommaDelimitedList": "comma_delimited_list",
@@ -67,13 +67,11 @@ def parse_template(raw: Mapping[str, Any]) -> Template:
         raise TemplateFault("At least one Resources member must be defined.")
     resources = {name: _definition(name, value, version) for name, value in definitions.items()}
     check_depends_on(resources)
+    parameters = section(raw.get("Parameters"), "Parameters")
     return Template(
         version,
         str(raw.get("Description") or ""),
-        {
-            name: _parameter(value, f"Parameters.{name}")
-            for name, value in section(raw.get("Parameters"), "Parameters").items()
-        },
+        {name: _parameter(value, f"Parameters.{name}") for name, value in parameters.items()},
         conditions=section(raw.get("Conditions"), "Conditions"),
         resources=resources,
         outputs={
@@ -81,6 +79,9 @@ def parse_template(raw: Mapping[str, Any]) -> Template:
             for name, value in section(raw.get("Outputs"), "Outputs").items()
         },
         mappings=section(raw.get("Mappings"), "Mappings"),
+        image_parameters=frozenset(
+            name for name, value in parameters.items() if value["Type"] in image_parameters.TYPES
+        ),
     )
 
 
@@ -112,7 +113,7 @@ def _parameter(value: Any, location: str) -> dict[str, Any]:
 
 
 def _type(name: str, location: str) -> str:
-    if name.startswith("AWS::SSM::"):
+    if name.startswith("AWS::SSM::") and name not in image_parameters.TYPES:
         raise TemplateFault(
             f"parameters of type {name} are not supported", location, kind="NotSupported"
         )
@@ -169,9 +170,7 @@ def _definition(name: str, value: Any, version: str) -> ResourceDefinition:
     if not isinstance(raw.get("Type"), str) or not raw["Type"]:
         raise TemplateFault("Type is missing", location)
     for part in raw:
-        if part in UNSUPPORTED_RESOURCE_KEYS and raw[part]:
-            raise TemplateFault(f"{part} is not supported", location, kind="NotSupported")
-        if part not in RESOURCE_KEYS | UNSUPPORTED_RESOURCE_KEYS:
+        if part not in RESOURCE_KEYS:
             text = f'"{part}" is not a valid resource key{did_you_mean(str(part), RESOURCE_KEYS)}'
             raise TemplateFault(text, location, kind="InvalidTemplateSection")
     depends_on = raw.get("DependsOn") or []
@@ -189,6 +188,7 @@ def _definition(name: str, value: Any, version: str) -> ResourceDefinition:
         _policy(raw, location),
         raw.get("Condition"),
         section(raw.get("UpdatePolicy"), f"{location}.UpdatePolicy"),
+        creation_policy=section(raw.get("CreationPolicy"), f"{location}.CreationPolicy"),
     )
 
 

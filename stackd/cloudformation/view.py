@@ -126,8 +126,10 @@ def stack(
 def parameters(resolved: ResolvedTemplate) -> list[dict[str, str]]:
     """Return a stack's parameter values, with hidden ones masked."""
     hidden = view.hidden_in(resolved)
+    images = resolved.template.image_parameters - hidden
     return [
         {"ParameterKey": name, "ParameterValue": HIDDEN if name in hidden else view.text_of(value)}
+        | ({"ResolvedValue": resolved.parameter(name)} if name in images else {})
         for name, value in resolved.parameters.items()
     ]
 
@@ -155,6 +157,8 @@ def resource(
 
 def event(stack_row: StackRow, row: EventRow, region: str) -> dict[str, Any]:
     """Return the CloudFormation representation of a stack event."""
+    if row["status"] in stacks.SIGNAL_STATUSES:
+        row = {**row, "action": stacks.CREATE, "status": stacks.IN_PROGRESS, "physical_id": None}
     is_stack_event = row["physical_id"] == stack_row["id"]
     return {
         "EventId": row["id"],

@@ -46,6 +46,9 @@ STACK_ACTIONS = (CHECK, SUSPEND, RESUME, SNAPSHOT)
 INTERRUPTED = "The operation was interrupted."
 # Rows written by earlier versions still have the old text.
 INTERRUPTED_REASONS = (INTERRUPTED, "it was broken off")
+SIGNAL = "SIGNAL"  # The action of an event that records a signal.
+# The statuses of such an event for `SignalResource`. See `stackd.resources.creation_policy`.
+SIGNAL_STATUSES = ("SUCCESS", "FAILURE")
 ADOPT = "ADOPT"  # Takes over existing resources.
 # Action of a stack that has only a change set, or of a resource not yet created or adopted.
 INIT = "INIT"
@@ -382,9 +385,13 @@ async def record_event(
         cursor: JobParameters = {"after_event": number - 1}
         await add_job(db, service, stack_row, POST_EVENTS, stack_row["id"], cursor)
     if number % 100 == 0:
-        await rows.delete(
-            db, EVENTS, EVENTS.c.stack_id == stack_row["id"], EVENTS.c.number <= number - EVENTS_MAX
-        )
+        is_old = EVENTS.c.stack_id == stack_row["id"], EVENTS.c.number <= number - EVENTS_MAX
+        await rows.delete(db, EVENTS, *is_old, ~is_signal(stack_row["started_us"]))
+
+
+def is_signal(since_us: int) -> sa.ColumnElement[bool]:
+    """Return a condition that matches the `SignalResource` events from `since_us` on."""
+    return sa.and_(EVENTS.c.status.in_(SIGNAL_STATUSES), EVENTS.c.created_us >= since_us)
 
 
 def with_files(row: StackRow, files: dict[str, str]) -> StackRow:

@@ -56,6 +56,7 @@ from stackd.engine.resource_updater import ResourceUpdater
 from stackd.engine.stack_actions import StackActionPass
 from stackd.fault import PROGRAMMING_ERRORS, TemplateFault, report_internal_error
 from stackd.purge import retained_definition
+from stackd.resources import creation_policy
 from stackd.resources.base import NeedsAdmin, ResourceType
 from stackd.resources.nested import NestedStack
 from stackd.resources.registry import is_broken, stored_type
@@ -137,7 +138,8 @@ class ConvergePass(ReconcilePass):
         current = {row["name"]: row for row in resource_rows if not row["replaced"]}
         failed = failed_resources(current.values(), revision)
         if failed or self._timed_out():
-            if self._timed_out() or not any(is_in_progress(row, 0) for row in resource_rows):
+            busy = (row for row in resource_rows if not creation_policy.is_waiting(row))
+            if self._timed_out() or not any(is_in_progress(row, 0) for row in busy):
                 await self._fail(failed)
             return
         converged = {name for name, row in current.items() if is_converged(row, revision)}
@@ -283,7 +285,8 @@ class ConvergePass(ReconcilePass):
                 ):
                     await self._delete_row(row)
                 return
-            if not await resource_type.check_create_complete(context):
+            is_ready = await resource_type.check_create_complete(context)
+            if not is_ready or not await creation_policy.is_satisfied(context):
                 return
             result: Partial[ResourceRow] = {"status": COMPLETE, "physical_id": context.id}
             result["attributes"] = await resource_type.get_attributes(context)

@@ -37,7 +37,7 @@ from stackd.engine.reconcile_pass import ReconcilePass
 from stackd.engine.resource_state import dependencies_of, is_partly_updated
 from stackd.engine.stack_actions import drifted_properties, exists
 from stackd.fault import PROGRAMMING_ERRORS, TemplateFault, report_internal_error
-from stackd.resources import ignored_changes, references
+from stackd.resources import creation_policy, ignored_changes, references
 from stackd.resources.base import IN_PLACE, ResourceContext, ResourceType
 from stackd.resources.nested import NestedStack
 from stackd.resources.registry import (
@@ -203,6 +203,11 @@ class ResourceUpdater:
             return
         if row is None or await self._prepare_for_replace(row):
             desired["data"] = {MARK: resolved.restoring["mark"]} if resolved.restoring else {}
+            if policy := await self._service.offload(
+                creation_policy.resolve, resolved, desired["name"], desired["resolved_type"]
+            ):
+                policy["since_us"] = self._stack["started_us"]
+                desired["data"][creation_policy.POLICY] = policy
             properties = restore.restore_properties(restored, desired["properties"])
             await self._create(resource_type, desired, row, properties)
 

@@ -11,11 +11,11 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from stackd import sources
+from stackd import image_catalog, sources
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, Disruption, Property, ResourceContext, ResourceType
-from stackd.resources.nested import NestedStack
+from stackd.resources.nested import IMAGES, NestedStack
 from stackd.template.definition import OUTPUT_ERRORS, StackDefinition
 from stackd.template.hot import load_document
 
@@ -30,12 +30,13 @@ class AmazonStack(NestedStack):
     }
 
     async def prepare_update(self, context: ResourceContext) -> dict[str, Any]:
-        """Return the template text, from the stack's files or from its URL."""
+        """Return the template text, from the stack's files or from its URL, and its images."""
         url = str(context.properties["TemplateURL"])
         text = stacks.load_definition(context.stack["definition"]).files.get(url)
         if text is None:
             text = await sources.fetch_text(context.service, context.stack, url)
-        return {"template": text}
+        owner = context.service.context(context.stack["project_id"], context.stack["user_id"])
+        return {"template": text, IMAGES: await image_catalog.load(context.service, owner, text)}
 
     async def prepare_create(self, context: ResourceContext) -> None:
         """Fetch the template into the resource data."""

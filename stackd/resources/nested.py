@@ -73,6 +73,7 @@ SIZE_PROPERTIES = ("count", "index_var", "min_size", "max_size", "desired_capaci
 EMPTY_VALUES = {"number": 0, "boolean": False, "json": "{}"}
 # Reported as changed if a restore has not reached the resource yet.
 RESTORED = "OS::restored"
+IMAGES = "images"  # Resource data key: `StackDefinition.images` for a template that was fetched.
 TEMPLATE_PATH = "OS::template"  # Reported as changed if the type resolves to another file.
 
 
@@ -303,6 +304,7 @@ class NestedStack(ResourceType):
         return StackDefinition(
             template,
             environment,
+            images=context.data.pop(IMAGES, parent.images),
             region=parent.region,
             converge=parent.converge,
             admins=parent.admins,

@@ -10,6 +10,7 @@ from stackd.db.stacks import CHECK, DELETE_REJECTED, INTERRUPTED_REASONS
 from stackd.fault import TemplateFault
 from stackd.resources import (
     alarm,
+    amazon_alarm,
     amazon_balancer,
     amazon_compute,
     amazon_messaging,
@@ -19,6 +20,7 @@ from stackd.resources import (
     amazon_user,
     barbican,
     container,
+    creation_policy,
     deployment,
     heat,
     identity,
@@ -59,6 +61,7 @@ from stackd.template.resolver import OMITTED, UNKNOWN, has_unknown
 RESOURCE_TYPES: Mapping[str, ResourceType] = {
     **alarm.RESOURCE_TYPES,
     **amazon_balancer.RESOURCE_TYPES,
+    **amazon_alarm.RESOURCE_TYPES,
     **amazon_compute.RESOURCE_TYPES,
     **amazon_messaging.RESOURCE_TYPES,
     **amazon_network.RESOURCE_TYPES,
@@ -156,6 +159,7 @@ def resolve_resource(
     values = _resolved_properties(resolved, name)
     if values is None:
         return target, resource_type, dict.fromkeys(resource_type.properties, UNKNOWN)
+    values = resolved.with_dynamic_references(values)
     validated = resource_type.validate_properties(values, f"{location}.properties")
     if definition.deletion_policy == "Snapshot" and not resource_type.supports_snapshot(validated):
         text = (
@@ -163,6 +167,9 @@ def resolve_resource(
             "servers that boot from an image and delete no volume on termination"
         )
         raise TemplateFault(text, f"{location}.deletion_policy")
+    creation_policy.resolve(resolved, name, target)
+    if target == creation_policy.WAIT_CONDITION and not definition.creation_policy:
+        wait_conditions.require_handle(validated, f"{location}.properties")
     if isinstance(resource_type, nested.InlineStack):
         resource_type.check(validated, resolved.region)
     # A nested stack also changes when its sources do.

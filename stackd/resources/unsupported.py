@@ -33,7 +33,6 @@ _TYPES_BY_SERVICE = {
 }
 # Types that need no other service in Heat. Most are retired and create nothing there.
 _STANDALONE_TYPES = {
-    "AWS::CloudWatch": "Alarm",
     "AWS::ElasticLoadBalancing": "LoadBalancer",
     "AWS::RDS": "DBInstance",
     "OS::Aodh": "Alarm CombinationAlarm LBMemberHealthAlarm",

@@ -43,7 +43,7 @@ def validate_update_policy(raw_policy: Any, location: str) -> dict[str, Any]:
             if settings is not UNKNOWN:
                 aws_settings = section(settings, f"{location}.{name}")
                 settings = {
-                    CFN_NAMES.get(part, part): _seconds(value)
+                    CFN_NAMES.get(part, part): duration_seconds(value)
                     for part, value in aws_settings.items()
                 }
         elif name not in {ROLLING, BATCH}:
@@ -54,7 +54,7 @@ def validate_update_policy(raw_policy: Any, location: str) -> dict[str, Any]:
     return policy
 
 
-def _seconds(value: Any) -> Any:
+def duration_seconds(value: Any) -> Any:
     """Convert an ISO 8601 duration to seconds, and return other values unchanged."""
     match = DURATION.fullmatch(value) if isinstance(value, str) else None
     if match is None:

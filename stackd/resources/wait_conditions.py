@@ -18,6 +18,7 @@ from core.errors import NotFound, Refused
 from core.json_types import JsonObject
 from core.sql import rows
 from stackd.db import stacks
+from stackd.fault import TemplateFault
 from stackd.resources import zaqar_transport
 from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
 from stackd.resources.zaqar_transport import ZAQAR_SIGNAL
@@ -235,15 +236,36 @@ class SwiftSignal(Condition):
 
 
 class CfnCondition(Condition):
-    """AWS::CloudFormation::WaitCondition."""
+    """AWS::CloudFormation::WaitCondition. With a `CreationPolicy`, it needs no handle."""
 
     property_names: ClassVar[tuple[str, str, str]] = ("Handle", "Timeout", "Count")
     attributes: ClassVar = {**Condition.attributes, "Data": "an alias of `data`"}
     properties: ClassVar = {
-        "Handle": Property(required=True, change=IN_PLACE),
-        "Timeout": Property("number", required=True, change=IN_PLACE),
+        "Handle": Property(change=IN_PLACE),
+        "Timeout": Property("number", change=IN_PLACE),
         "Count": Property("integer", default=1, change=IN_PLACE),
     }
+
+    def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
+        """Validate the properties. `Handle` and `Timeout` require each other."""
+        validated = super().validate_properties(values, location)
+        if (validated["Handle"], validated["Timeout"]) != (None, None):
+            require_handle(validated, location)
+        return validated
+
+    async def _signals(self, context: ResourceContext) -> dict[str, JsonObject]:
+        return {} if context.properties["Handle"] is None else await super()._signals(context)
+
+    async def check_create_complete(self, context: ResourceContext) -> bool:
+        """Wait for the handle's signals, if there is a handle."""
+        return context.properties["Handle"] is None or await super().check_create_complete(context)
+
+
+def require_handle(values: Mapping[str, Any], location: str) -> None:
+    """Raise TemplateFault unless an AWS wait condition has a handle and a timeout."""
+    for name in ("Handle", "Timeout"):
+        if values[name] is None:
+            raise TemplateFault(f"Property {name} not assigned", location)
 
 
 def secret_matches(row: ResourceRow, secret: str) -> bool:

@@ -36,6 +36,7 @@ class StoredDefinition(TypedDict, total=False):
     environment: StoredEnvironment
     files: dict[str, str]
     imports: JsonObject
+    images: dict[str, str] | None
     region: str
     converge: bool
     admins: Sequence[str]

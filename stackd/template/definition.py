@@ -16,6 +16,8 @@ import msgspec
 
 from stackd import restore
 from stackd.admin_rights import Admins
+from stackd.cloudformation import image_parameters
+from stackd.cloudformation.template import AWS_VERSION_KEY, VERSIONS
 from stackd.fault import TOO_DEEP, TemplateFault
 from stackd.tables.documents import RestoreOrder
 from stackd.tables.resource import ResourceRow
@@ -77,6 +79,8 @@ class StackDefinition(msgspec.Struct, frozen=True):
     environment: Environment = Environment()
     files: dict[str, str] = {}
     imports: dict[str, Any] = {}  # Other stacks' exports at the time of the request.
+    # Image IDs by Systems Manager parameter name at the time of the request. None in validation.
+    images: dict[str, str] | None = {}
     region: str = ""
     converge: bool = False  # Also revert changes made outside the stack.
     # Administrators that supplied the definition, if no other user contributed.
@@ -244,6 +248,7 @@ class ResolvedTemplate:
             self.version, pseudo_parameters, definition.region
         )
         self._imports, self.imported_names = definition.imports, set[str]()
+        self._images = definition.images
         language = template_version(self.version)
         # A single resolver, so that its limits apply to the whole template.
         self._resolver = Resolver(self, language)
@@ -254,6 +259,8 @@ class ResolvedTemplate:
         self._condition_results: dict[str, bool | None] = {}
         # Errors of the outputs that resolved to None, by name.
         self.failures: dict[str, str] = {}
+        for name in self.template.image_parameters:
+            self.parameter(name)  # Fails if no image has the name.
         self.resources = {
             name: resource
             for name, resource in self.template.resources.items()
@@ -395,7 +402,14 @@ class ResolvedTemplate:
         if name not in self.parameters:
             text = f"The Parameter ({name}) was not provided.{did_you_mean(name, self.parameters)}"
             raise TemplateFault(text, kind="UserParameterMissing")
+        if name in self.template.image_parameters:
+            return image_parameters.lookup(self._images, self.parameters[name])
         return self.parameters[name]
+
+    def with_dynamic_references(self, values: dict[str, Any]) -> dict[str, Any]:
+        """Resolve `{{resolve:…}}` in a resource of an AWS template. Raises TemplateFault."""
+        is_aws = self.version == VERSIONS[AWS_VERSION_KEY]
+        return image_parameters.substitute(self._images, values) if is_aws else values
 
     @functools.cached_property
     def _hidden(self) -> dict[str, str]:

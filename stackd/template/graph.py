@@ -25,7 +25,9 @@ def explicit_dependencies(
     """
     dependencies: dict[str, set[str]] = {}
     for name, resource in resources.items():
-        referenced = set(names_in([resource.properties, resource.metadata]))
+        referenced = set(
+            names_in([resource.properties, resource.metadata, resource.creation_policy])
+        )
         for other in sorted(reference for reference in referenced if reference not in resources):
             text = (
                 f'the specified reference "{other}" (in {name}) is '

@@ -72,6 +72,7 @@ class ResourceDefinition(msgspec.Struct, frozen=True):
     condition: Any = None
     update_policy: dict[str, Any] = {}
     external_id: Any = None
+    creation_policy: dict[str, Any] = {}
 
 
 class Output(msgspec.Struct, frozen=True):
@@ -95,6 +96,8 @@ class Template(msgspec.Struct, frozen=True):
     resources: dict[str, ResourceDefinition] = {}
     outputs: dict[str, Output] = {}
     mappings: dict[str, Any] = {}
+    # Parameters whose values are the names of Systems Manager parameters.
+    image_parameters: frozenset[str] = frozenset()
 
 
 class _Loader(yaml.CSafeLoader):  # type: ignore[misc]

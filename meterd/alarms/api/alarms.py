@@ -18,7 +18,7 @@ from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql.database import Connection
 from core.sql.paging import Column, PageRequest, fetch_page
-from meterd.alarms import action, alarms, queue_action
+from meterd.alarms import action, alarms, queue_action, topic_action
 from meterd.alarms.alarms import CHANGES
 from meterd.alarms.api.view import (
     ALL_PROJECTS_RULE,
@@ -151,6 +151,10 @@ class Alarms(Component):
     def _check_action(self, call: ApiRequest, url: str) -> None:
         if queue_action.is_queue_action(url):
             self._check_queue_action(url)
+            return
+        if topic_action.ARN.fullmatch(url):
+            if self._service.queues is None:
+                raise not_implemented("SNS actions are not supported: message queues are disabled.")
             return
         if (recipient := action.recipient_of(url)) is None:
             webhooks = settings_of(self._service).webhooks

@@ -1,0 +1,101 @@
+"""Tests of `AWS::CloudWatch::Alarm` on the measurements of fake hosts."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from core.http.client import Reply
+from meterd.alarms import topic_action
+from stackd.fault import TemplateFault
+from stackd.resources.amazon_alarm import MetricAlarm
+from tests.support.alarm_definitions import metric_alarm
+from tests.support.compute_harness import IMAGE
+from tests.support.orchestration_harness import resource, template_of
+from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.watched_metrics import WatchedMetrics
+from tests.unit.meterd.test_collection import host_of
+from tests.unit.meterd.test_notifications import HIGH
+from tests.unit.stackd.test_instance_updates import member_ids
+
+GROUP = {"get_resource": "group"}
+MEMBER = "AWS::AutoScaling::Instance"
+
+
+def alarm(metric: str, statistic: str, threshold: int, **more: Any) -> dict[str, Any]:
+    values = {"Namespace": "AWS/EC2", "MetricName": metric, "Statistic": statistic}
+    values |= {"ComparisonOperator": "GreaterThanThreshold"}
+    dimensions = [{"Name": "AutoScalingGroupName", "Value": GROUP}]
+    numbers = {"Threshold": threshold, "Period": 60, "EvaluationPeriods": 2}
+    return resource("AWS::CloudWatch::Alarm", **values | numbers | more, Dimensions=dimensions)
+
+
+def test_group_scales_on_the_load_of_its_members(site: TelemetryHarness) -> None:
+    """A fake guest reads one block each second."""
+    launch = {"LaunchConfigurationName": {"get_resource": "launch"}}
+    policy = {"AdjustmentType": "ChangeInCapacity", "ScalingAdjustment": 1}
+    stack = site.make(
+        template_of(
+            launch=resource(
+                "AWS::AutoScaling::LaunchConfiguration", ImageId=IMAGE, InstanceType="f1"
+            ),
+            group=resource("AWS::AutoScaling::AutoScalingGroup", MinSize=1, MaxSize=2, **launch),
+            up=resource("AWS::AutoScaling::ScalingPolicy", AutoScalingGroupName=GROUP, **policy),
+            cpu=alarm(
+                "CPUUtilization",
+                "Average",
+                50,
+                AlarmName="cpu",
+                AlarmActions=[{"get_resource": "up"}],
+            ),
+            some=alarm("DiskReadOps", "Sum", 50, AlarmName="some"),
+            many=alarm("DiskReadOps", "Sum", 70, AlarmName="many"),
+        )
+    )
+    assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
+    (member,) = member_ids(site, MEMBER)
+    host = host_of(site, member)
+    site.fakes[host].machines[member].load = 0.9
+    for _ in range(6):
+        site.measure(host)
+    site.evaluate_alarms()
+    states = {each["name"]: each["state"] for each in site.alarming("GET", "/v2/alarms").body}
+    assert states == {"cpu": "alarm", "some": "alarm", "many": "ok"}
+    site.finish()
+    assert len(member_ids(site, MEMBER)) == 2
+    assert site.delete() == "DELETE_COMPLETE"
+    assert site.alarming("GET", "/v2/alarms").body == []
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [("MetricName", "StatusCheckFailed"), ("Namespace", "AWS/RDS"), ("Statistic", "SampleCount")],
+)
+def test_unsupported_values_are_rejected_by_name(name: str, value: str) -> None:
+    properties = alarm("CPUUtilization", "Average", 1, **{name: value})["properties"]
+    with pytest.raises(TemplateFault, match=value):
+        MetricAlarm().validate_properties(properties, "alarm")
+
+
+def test_topic_receives_only_state_changes(site: TelemetryHarness, metrics: WatchedMetrics) -> None:
+    published = []
+
+    class Queues:
+        async def call(self, path: str, body: Any = None, *, timeout_s: float = 0) -> Reply:
+            published.append(body)
+            return Reply(200, {}, b"{}")
+
+    object.__setattr__(site.meterd, "queues", Queues())
+    try:
+        arn = "arn:aws:sns:RegionOne:123456789012:ops"
+        site.create_alarm(metric_alarm(alarm_actions=[arn], repeat_actions=True))
+        metrics.values = HIGH
+        site.evaluate_alarms()
+        site.evaluate_alarms()
+    finally:
+        object.__setattr__(site.meterd, "queues", None)
+    (events,) = published
+    assert (events.arn, events.sender) == (arn, (topic_action.SERVICE, 'ALARM: "busy"'))
+    assert json.loads(events.bodies[0])["OldStateValue"] == "INSUFFICIENT_DATA"

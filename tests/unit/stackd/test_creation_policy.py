@@ -1,0 +1,133 @@
+"""Tests for `CreationPolicy` and `SignalResource`."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+from urllib.parse import urlencode
+
+import pytest
+
+from core.auth.identity import Identity
+from ec2d.mapping.ids import INSTANCE
+from tests.support.compute_harness import IMAGE, PROJECTS
+from tests.support.orchestration_harness import OrchestrationHarness
+from tests.unit.stackd.test_cloudformation import send_signed
+
+WAIT = "AWS::CloudFormation::WaitCondition"
+LAUNCH = {"ImageId": IMAGE, "InstanceType": "f1"}
+
+
+def aws_resource(kind: str, **properties: Any) -> dict[str, Any]:
+    return {"Type": kind, "Properties": properties}
+
+
+def signalled(definition: dict[str, Any], **signal: Any) -> dict[str, Any]:
+    return definition | {"CreationPolicy": {"ResourceSignal": {"Timeout": "PT1M", **signal}}}
+
+
+def submit(site: OrchestrationHarness, action: str, **resources: Any) -> dict[str, Any]:
+    """Create or update the stack `one`, and run it until it has to wait."""
+    site.advance_clock(1)
+    body = json.dumps({"Resources": resources})
+    response = site.aws(action, StackName="one", TemplateBody=body)
+    for _ in range(4):
+        site.look()
+        site.run_until_idle()
+        site.advance_clock(1)
+    return response
+
+
+def signal(site: OrchestrationHarness, name: str, unique_id: str, status: str = "SUCCESS") -> str:
+    """Send a signal, and return the error message or ""."""
+    fields = {"LogicalResourceId": name, "UniqueId": unique_id, "Status": status}
+    response = site.aws("SignalResource", StackName="one", **fields)
+    site.look()
+    return str(response.get("Error", {}).get("Message", ""))
+
+
+def status_of(site: OrchestrationHarness) -> str:
+    return str(site.aws("DescribeStacks", StackName="one")["Stacks"][0]["StackStatus"])
+
+
+def reasons(site: OrchestrationHarness) -> list[str]:
+    events = site.aws("DescribeStackEvents", StackName="one")["StackEvents"]
+    return [event["ResourceStatusReason"] for event in events]
+
+
+def test_early_signals_count_and_duplicates_do_not(site: OrchestrationHarness) -> None:
+    second = signalled(aws_resource(WAIT), Count=2) | {"DependsOn": "First"}
+    submit(site, "CreateStack", First=signalled(aws_resource(WAIT)), Second=second)
+    assert signal(site, "Second", "a") == ""
+    assert "already exists" in signal(site, "Second", "a")
+    assert "does not exist" in signal(site, "Third", "a")
+    assert (signal(site, "First", "a"), status_of(site)) == ("", "CREATE_IN_PROGRESS")
+    assert (signal(site, "Second", "b"), status_of(site)) == ("", "CREATE_COMPLETE")
+    assert "CREATE_COMPLETE state and cannot be signaled" in signal(site, "Second", "c")
+
+
+def test_failure_signal_rolls_back_without_waiting_for_others(site: OrchestrationHarness) -> None:
+    submit(site, "CreateStack", **dict.fromkeys("AB", signalled(aws_resource(WAIT))))
+    signal(site, "A", "i-1", "FAILURE")
+    assert status_of(site) == "ROLLBACK_COMPLETE"
+    assert "Received FAILURE signal with UniqueId i-1" in reasons(site)
+
+
+def test_only_an_instance_of_the_stack_signals_and_a_replacement_waits_again(
+    site: OrchestrationHarness,
+) -> None:
+    def call_as(instance_id: str, action: str = "SignalResource") -> int:
+        identity = Identity(
+            user_id="r", user_name=f"web/{instance_id}", project_id=PROJECTS["demo"]
+        )
+        site.signers["role"] = ("secret", identity, ((),), "/web")  # type: ignore[assignment]
+        fields = {"Action": action, "StackName": "one", "LogicalResourceId": "Vm"}
+        fields |= {"UniqueId": instance_id, "Status": "SUCCESS", "ContentType": "JSON"}
+        return send_signed(site, "role", "secret", urlencode(fields).encode())
+
+    submit(site, "CreateStack", Vm=signalled(aws_resource("AWS::EC2::Instance", **LAUNCH)))
+    server = site.resources()["Vm"]["physical_resource_id"]
+    assert status_of(site) == "CREATE_IN_PROGRESS"
+    assert call_as("i-" + "0" * 17) == call_as(INSTANCE.ec2_id(server), "DeleteStack") == 403
+    assert call_as(INSTANCE.ec2_id(server)) == 200
+    assert site.made()["stack_status"] == "CREATE_COMPLETE"
+
+    moved = aws_resource("AWS::EC2::Instance", **LAUNCH, AvailabilityZone="nova")
+    submit(site, "UpdateStack", Vm=signalled(moved))
+    site.finish()
+    assert status_of(site) == "UPDATE_ROLLBACK_COMPLETE"
+    assert "Failed to receive 1 resource signal(s) within the specified duration" in reasons(site)
+    assert site.resources()["Vm"]["physical_resource_id"] == server
+
+
+@pytest.mark.parametrize(("percent", "status"), [(50, "CREATE"), (100, "ROLLBACK")])
+def test_group_needs_its_percentage(site: OrchestrationHarness, percent: int, status: str) -> None:
+    group = aws_resource(
+        "AWS::AutoScaling::AutoScalingGroup",
+        MinSize=0,
+        MaxSize=2,
+        LaunchConfigurationName={"Ref": "Launch"},
+    )
+    group = signalled(group, Count="2")
+    group["CreationPolicy"]["AutoScalingCreationPolicy"] = {
+        "MinSuccessfulInstancesPercent": percent
+    }
+    launch = aws_resource("AWS::AutoScaling::LaunchConfiguration", **LAUNCH)
+    submit(site, "CreateStack", Launch=launch, Group=group)
+    assert signal(site, "Group", "a") == signal(site, "Group", "b", "FAILURE") == ""
+    assert site.made()["stack_status"] == f"{status}_COMPLETE"
+
+
+@pytest.mark.parametrize(
+    ("definition", "error"),
+    [
+        (signalled(aws_resource("AWS::S3::Bucket")), "not supported for AWS::S3::Bucket"),
+        (signalled(aws_resource(WAIT), Timeout="PT13H"), "at most 12 hours"),
+        (signalled(aws_resource(WAIT), Cuont=1), "Unknown Property Cuont"),
+        (aws_resource(WAIT), "Property Handle not assigned"),
+    ],
+)
+def test_invalid_policy_is_rejected(
+    site: OrchestrationHarness, definition: dict[str, Any], error: str
+) -> None:
+    assert error in submit(site, "CreateStack", One=definition)["Error"]["Message"]
