@@ -9,6 +9,7 @@ from core.api import query_protocol
 from core.api.app import ApiConventions, Authenticate
 from core.api.route import PUBLIC, Route
 from core.api.signed_query import signed_query_authenticator
+from core.auth.identity_wire import KeyReply
 from core.format_record import is_active
 from core.http.client import Client
 from core.installation import api_url, identity_url, local_url, object_url
@@ -87,9 +88,17 @@ def _hosts_of(trust: Trust) -> set[str]:
 
 def _query_authenticator(context: ServiceContext, by_token: Authenticate) -> Authenticate:
     identity = context.require(IdentityAPI)
+    user_key, any_key = identity.key_lookup(iam=False), identity.key_lookup()
+
+    async def lookup(access: str, token: str) -> KeyReply | None:
+        """Return a user's key, or a role session, with which an instance signals its stack."""
+        if token and (session := await any_key(access, token)) is not None and session.role:
+            return session
+        return await user_key(access, token)
+
     return signed_query_authenticator(
         identity.now_us,
-        identity.key_lookup(iam=False),
+        lookup,
         scope=None,
         form_bytes_max=FORM_BYTES_MAX,
         by_token=by_token,

@@ -8,6 +8,7 @@ rules. Unsupported parameters are rejected by name. Reference: AWS CloudFormatio
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -30,7 +31,7 @@ from core.sql import rows
 from stackd import image_catalog
 from stackd.api import hidden_parameters
 from stackd.api.view import mask_credentials, masked, resolve_or_none, text_of
-from stackd.cloudformation import change_sets, view
+from stackd.cloudformation import change_sets, signals, view
 from stackd.cloudformation.backend import call_orchestration, find_stack, update_stack
 from stackd.cloudformation.change_set_actions import ChangeSetActions
 from stackd.cloudformation.params import (
@@ -137,6 +138,9 @@ class CloudFormation:
             "ListImports": Operation("stacks:index", self.list_imports, {"ExportName"}),
             "ListStackResources": Operation("resource:index", self.list_resources, {"StackName"}),
             "ListStacks": Operation("stacks:index", self.list_stacks, {"StackStatusFilter"}),
+            signals.ACTION: Operation(
+                "resource:signal", partial(signals.signal_resource, service), signals.PARAMETERS
+            ),
             "UpdateStack": Operation(
                 "stacks:update", self.update, STACK_PARAMS | IGNORED_PARAMS | {"DisableRollback"}
             ),
@@ -165,7 +169,10 @@ class CloudFormation:
                 "this API requires project-scoped credentials without access rules",
                 403,
             )
-        call.allow(operation.rule, of={"project_id": call.identity.project_id})
+        if not signals.is_role_session(call):
+            call.allow(operation.rule, of={"project_id": call.identity.project_id})
+        elif action != signals.ACTION:
+            raise signals.access_denied(action)
         action_params = {
             name: value
             for name, value in params.items()

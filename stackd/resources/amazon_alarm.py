@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 
 from core.errors import Refused
+from ec2d.mapping import resources
+from ec2d.mapping.ids import INSTANCE
 from stackd.fault import TemplateFault
 from stackd.resources.alarm import Alarm
 from stackd.resources.amazon import find_stack_resource, with_account_number
@@ -130,7 +132,7 @@ class MetricAlarm(Alarm):
         (dimension,) = properties["Dimensions"]
         label, value = "server_group", dimension["Value"]
         if dimension["Name"] == "InstanceId":
-            label, value = "instance", await context.find("/compute/v2.1/servers", "servers", value)
+            label, value = "instance", (await resources.fetch(context.cloud, INSTANCE, value))["id"]
         actions = {
             field: [await _action_url(context, name, str(action)) for action in properties[name]]
             for name, field in ACTIONS.items()

@@ -570,7 +570,6 @@ class Ec2KeyPair(Translated):
 
 
 RESOURCE_TYPES: dict[str, ResourceType] = {
-    "AWS::EC2::Instance": Instance(),
     "AWS::EC2::Volume": Volume(),
     "AWS::EC2::VolumeAttachment": VolumeAttachment(),
     "AWS::EC2::KeyPair": Ec2KeyPair(),

@@ -1,4 +1,4 @@
-"""`AWS::AutoScaling::*` types: groups of instances from a launch configuration."""
+"""`AWS::AutoScaling::*` types: groups of instances from a launch configuration or template."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 from core.errors import NotFound
+from ec2d.mapping import launch_templates
 from stackd.db import stacks
 from stackd.fault import TemplateFault
-from stackd.resources import target_groups
-from stackd.resources.amazon import TAGS, find_stack_resource, validate_map
+from stackd.resources import amazon_launch, target_groups
+from stackd.resources.amazon import TAGS, find_stack_resource, tags_of, validate_map
 from stackd.resources.amazon_compute import Instance
 from stackd.resources.base import (
     IN_PLACE,
@@ -39,7 +40,9 @@ from stackd.template.value_checks import as_integer, check_required
 
 LAUNCH_CONFIGURATION = "AWS::AutoScaling::LaunchConfiguration"
 INSTANCE, SCALED_RESOURCE = "AWS::EC2::Instance", "OS::Heat::ScaledResource"
-LAUNCH_ONLY = frozenset({"LaunchConfigurationName", "SubnetIds"})
+LAUNCH_ONLY = frozenset({"LaunchConfigurationName", "LaunchTemplate", "SubnetIds"})
+LAUNCH_TEMPLATE = Property("map", parts=amazon_launch.SPECIFICATION, change=IN_PLACE)
+GROUP_TAG = "metering.server_group"  # Alarms select the members of a group by this tag.
 ADJUSTMENTS = {
     "ChangeInCapacity": "change_in_capacity",
     "ExactCapacity": "exact_capacity",
@@ -83,7 +86,8 @@ class Member(Instance):
     """Instance of a scaling group. Its index selects one of the group's subnets."""
 
     properties: ClassVar = {
-        "LaunchConfigurationName": Property(required=True, change=IN_PLACE),
+        "LaunchConfigurationName": Property(change=IN_PLACE),
+        "LaunchTemplate": LAUNCH_TEMPLATE,
         "SubnetIds": Property("list", change=IN_PLACE),
         "Tags": TAGS,
         **TARGET_PROPERTIES,
@@ -118,23 +122,40 @@ class Member(Instance):
         return () if after.get("RollingUpdate") else LAUNCH_ONLY
 
     async def create(self, context: ResourceContext) -> str:
-        """Create the instance from its launch configuration."""
+        """Create the instance from its launch configuration or launch template."""
+        values = context.properties
+        for tag in values["Tags"]:
+            check_required(section(tag, "Tags"), ("Key", "Value"), "Tags")
+        if values["LaunchTemplate"]:
+            launch = await self._from_template(context)
+        else:
+            launch = await self._from_configuration(context)
+        if inherited := launch.get("Tags"):
+            context.data[amazon_launch.LAUNCH_DATA] = {"Tags": inherited}
+        own: dict[str, Any] = {"Tags": _member_tags(context)}
+        if values["LaunchTemplate"] and values["SubnetIds"]:
+            own["SubnetId"] = _member_subnet(context)
+        context.properties = amazon_launch.merged_properties(launch, own)
+        return await super().create(context)
+
+    async def _from_template(self, context: ResourceContext) -> dict[str, Any]:
+        specification = context.properties["LaunchTemplate"]
+        template = await launch_templates.find(context.cloud, specification)
+        with contextlib.suppress(NotFound):  # The launch template need not belong to a stack.
+            row = await find_stack_resource(context, template["id"], amazon_launch.TYPE)
+            context.row = {**context.row, "metadata": row["metadata"]}
+        return amazon_launch.instance_properties(template, specification.get("Version"))
+
+    async def _from_configuration(self, context: ResourceContext) -> dict[str, Any]:
         values = context.properties
         configuration = await find_stack_resource(
-            context, values["LaunchConfigurationName"], LAUNCH_CONFIGURATION
+            context, str(values["LaunchConfigurationName"]), LAUNCH_CONFIGURATION
         )
         context.row = {**context.row, "metadata": configuration["metadata"]}
         launch = configuration["properties"]
         instance_properties: dict[str, Any] = {name: launch[name] for name in LAUNCH_PROPERTIES}
-        for tag in values["Tags"]:
-            check_required(section(tag, "Tags"), ("Key", "Value"), "Tags")
-        instance_properties["Tags"] = [
-            {name: tag[name] for name in ("Key", "Value")} for tag in values["Tags"]
-        ]
-        if subnets := values["SubnetIds"]:
-            interface = {
-                "SubnetId": subnets[as_integer(context.row["name"], "name") % len(subnets)]
-            }
+        if values["SubnetIds"]:
+            interface = {"SubnetId": _member_subnet(context)}
             for name, interface_key in (
                 ("AssociatePublicIpAddress", "AssociatePublicIpAddress"),
                 ("SecurityGroups", "GroupSet"),
@@ -144,12 +165,12 @@ class Member(Instance):
             instance_properties["NetworkInterfaces"] = [interface]
         else:
             instance_properties["SecurityGroups"] = launch["SecurityGroups"]
-        context.properties = Instance().validate_properties(instance_properties, "Properties")
-        return await super().create(context)
+        return instance_properties
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the instance, and record the target groups that it must leave."""
         record_dropped(context, "targets", _target_groups)
+        context.properties = {**context.properties, "Tags": _member_tags(context)}
         await super().update(context, changed)
 
     async def check_create_complete(self, context: ResourceContext) -> bool:
@@ -197,6 +218,18 @@ class Member(Instance):
         return True
 
 
+def _member_subnet(context: ResourceContext) -> Any:
+    subnets = context.properties["SubnetIds"]
+    return subnets[as_integer(context.row["name"], "name") % len(subnets)]
+
+
+def _member_tags(context: ResourceContext) -> list[dict[str, Any]]:
+    """Return a member's tags. The ID of its nested stack is the `Ref` of its group."""
+    inherited = context.data.get(amazon_launch.LAUNCH_DATA, {})
+    tags = {GROUP_TAG: context.stack["id"]} | tags_of(inherited) | tags_of(context.properties)
+    return [{"Key": key, "Value": value} for key, value in tags.items()]
+
+
 class BaseInstanceGroup(AutoScalingGroup):
     """Base class for scaling groups of EC2 instances."""
 
@@ -214,8 +247,8 @@ class BaseInstanceGroup(AutoScalingGroup):
         if member_type is None:
             rolling = {"RollingUpdate": True} if ROLLING in self.update_policy(context) else {}
             return {MEMBER_DEFINITION: {**definition, "properties": properties | rolling}}
-        if properties.get(ARNS):
-            text = f"{ARNS} is not supported if the resource registry overrides {member_type}"
+        for name in filter(properties.get, (ARNS, "LaunchTemplate")):
+            text = f"{name} is not supported if the resource registry overrides {member_type}"
             raise TemplateFault(text, kind="NotSupported")
         configuration = await find_stack_resource(
             context, properties["LaunchConfigurationName"], LAUNCH_CONFIGURATION
@@ -288,7 +321,8 @@ class Group(BaseInstanceGroup):
         "MinSize": Property("integer", required=True, change=IN_PLACE),
         "MaxSize": Property("integer", required=True, change=IN_PLACE),
         "DesiredCapacity": Property("integer", change=IN_PLACE),
-        "LaunchConfigurationName": Property(required=True, change=IN_PLACE),
+        "LaunchConfigurationName": Property(change=IN_PLACE),
+        "LaunchTemplate": LAUNCH_TEMPLATE,
         "AvailabilityZones": Property("list", change=IN_PLACE),
         "VPCZoneIdentifier": Property("list", change=IN_PLACE),
         "Cooldown": Property("integer", default=0, change=IN_PLACE),
@@ -315,8 +349,12 @@ class Group(BaseInstanceGroup):
                 for tag in validated_tags
                 if str(tag.get("PropagateAtLaunch")).lower() != "false"
             ]
+        sources = ("LaunchConfigurationName", "LaunchTemplate")
+        source = {name: validated[name] for name in sources if validated[name] is not None}
+        if len(source) != 1:
+            raise TemplateFault(f"exactly one of {' and '.join(sources)} is required", location)
         member = {
-            "LaunchConfigurationName": validated["LaunchConfigurationName"],
+            **source,
             "SubnetIds": validated["VPCZoneIdentifier"],
             "Tags": tags,
             **{name: validated[name] for name in TARGET_PROPERTIES if validated[name]},

@@ -171,7 +171,7 @@ def test_invalid_function_calls_are_rejected(value: str, error: str) -> None:
         ),
         ({"Resources": ONE_RESOURCE, "Resource": {}}, "did you mean Resources"),
         ({"Resources": {"A": {"Type": "x", "Properties": {"a": {"Ref": "B"}}}}}, '"B"'),
-        ({"Resources": {"A": {"Type": "x", "CreationPolicy": {"a": 1}}}}, "CreationPolicy"),
+        ({"Resources": {"A": {"Type": "x", "CreationPolicy": 1}}}, "CreationPolicy"),
     ],
 )
 def test_invalid_template_error_gives_the_reason(template: dict[str, Any], error: str) -> None:

@@ -27,8 +27,8 @@ from tests.unit.stackd.test_snapshots import DISK
 # The properties that force a replacement, for types that hold data or addresses. They match
 # Heat 27, and also CloudFormation for the types that it has.
 REPLACING = {
-    "AWS::EC2::Instance": "AvailabilityZone BlockDeviceMappings ImageId KeyName NovaSchedulerHints "
-    "PrivateIpAddress",
+    "AWS::EC2::Instance": "AvailabilityZone BlockDeviceMappings ImageId KeyName LaunchTemplate "
+    "NovaSchedulerHints PrivateIpAddress",
     "AWS::EC2::EIP": "",
     "AWS::EC2::Volume": "",
     "AWS::AutoScaling::AutoScalingGroup": "",
