@@ -8,8 +8,8 @@ import msgspec
 
 from core.api.context import RequestContext
 from core.errors import Refused, Unavailable
-from stackd.cloudformation import image_parameters
 from stackd.service import Service
+from stackd.template import image_parameters
 
 
 async def load(service: Service, caller: RequestContext, sources: Any) -> dict[str, str]:

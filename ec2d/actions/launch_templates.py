@@ -112,8 +112,12 @@ async def create_version(request: Ec2Request) -> JsonObject:
 async def describe_versions(request: Ec2Request) -> JsonObject:
     """List versions of one template, or the latest or default versions of all, newest first."""
     parameters = request.parameters
-    wanted = parameters.get("Versions", ())
-    if wanted and {*wanted} <= {"$Latest", "$Default"} and not parameters.keys() & TEMPLATE.split():
+    versions = parameters.get("Versions", ())
+    if (
+        versions
+        and {*versions} <= {"$Latest", "$Default"}
+        and not parameters.keys() & TEMPLATE.split()
+    ):
         templates = [template for template, _ in await request.fetch_listed(LAUNCH_TEMPLATE, "")]
     else:
         templates = [await launch_templates.find(request.cloud, parameters)]
@@ -121,7 +125,7 @@ async def describe_versions(request: Ec2Request) -> JsonObject:
     items = [
         _version(request, template, number)
         for template in templates
-        for number in {launch_templates.version_number(template, each) for each in {*wanted}}
+        for number in {launch_templates.version_number(template, each) for each in {*versions}}
         or template["versions"]
         if low <= int(number) <= (high or template["last"])
     ]

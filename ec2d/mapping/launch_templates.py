@@ -146,7 +146,7 @@ def merge(data: Mapping[str, Any], request: Mapping[str, Any], groups: str) -> J
             merged.pop(name, None)
     if interfaces := merged.get("NetworkInterfaces"):
         is_requested = "NetworkInterfaces" in request
-        first, *others = sorted(interfaces, key=lambda one: int(one.get("DeviceIndex") or 0))
+        first, *others = sorted(interfaces, key=lambda nic: int(nic.get("DeviceIndex") or 0))
         names = {"SubnetId": "SubnetId", "PrivateIpAddress": "PrivateIpAddress"}
         moved = {
             member: merged.pop(name)

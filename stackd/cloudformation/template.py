@@ -10,8 +10,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from stackd.cloudformation import image_parameters
 from stackd.fault import TemplateFault
+from stackd.template import image_parameters
 from stackd.template.hot import (
     DELETION_POLICIES,
     Output,

@@ -187,8 +187,8 @@ def instance_properties(template: JsonObject, version: str | None) -> JsonObject
 
 def merged_properties(launch_data: JsonObject, values: Mapping[str, Any]) -> dict[str, Any]:
     """Return an instance's validated properties, which override those of its launch template."""
-    own = _without_nulls({**values, "LaunchTemplate": None})
-    merged = launch_templates.merge(launch_data, own, "GroupSet")
+    overrides = _without_nulls({**values, "LaunchTemplate": None})
+    merged = launch_templates.merge(launch_data, overrides, "GroupSet")
     return Instance().validate_properties(merged, "Properties")
 
 

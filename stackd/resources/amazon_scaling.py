@@ -132,10 +132,10 @@ class Member(Instance):
             launch = await self._from_configuration(context)
         if inherited := launch.get("Tags"):
             context.data[amazon_launch.LAUNCH_DATA] = {"Tags": inherited}
-        own: dict[str, Any] = {"Tags": _member_tags(context)}
+        overrides: dict[str, Any] = {"Tags": _member_tags(context)}
         if values["LaunchTemplate"] and values["SubnetIds"]:
-            own["SubnetId"] = _member_subnet(context)
-        context.properties = amazon_launch.merged_properties(launch, own)
+            overrides["SubnetId"] = _member_subnet(context)
+        context.properties = amazon_launch.merged_properties(launch, overrides)
         return await super().create(context)
 
     async def _from_template(self, context: ResourceContext) -> dict[str, Any]:

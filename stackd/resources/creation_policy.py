@@ -135,7 +135,8 @@ async def _statuses(db: Connection, stack_id: str, name: str, since_us: int) -> 
     statement = sa.select(events.physical_id, events.status).where(
         events.stack_id == stack_id, events.resource_name == name, stacks.is_signal(since_us)
     )
-    return dict(await rows.fetch_tuples(db, statement.order_by(events.number)))
+    signals = await rows.fetch_tuples(db, statement.order_by(events.number))
+    return {str(unique_id): status for unique_id, status in signals}
 
 
 async def record_signal(

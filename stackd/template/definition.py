@@ -16,12 +16,11 @@ import msgspec
 
 from stackd import restore
 from stackd.admin_rights import Admins
-from stackd.cloudformation import image_parameters
 from stackd.cloudformation.template import AWS_VERSION_KEY, VERSIONS
 from stackd.fault import TOO_DEEP, TemplateFault
 from stackd.tables.documents import RestoreOrder
 from stackd.tables.resource import ResourceRow
-from stackd.template import parameters
+from stackd.template import image_parameters, parameters
 from stackd.template.environment import Environment, is_template, merge_environments
 from stackd.template.functions import attributes_in
 from stackd.template.hidden_values import (

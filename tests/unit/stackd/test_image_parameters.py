@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from stackd.cloudformation.image_parameters import images_by_name, lookup, substitute
 from stackd.fault import TemplateFault
+from stackd.template.image_parameters import images_by_name, lookup, substitute
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import OrchestrationHarness
 

@@ -30,14 +30,14 @@ def images_by_name(images: Iterable[Mapping[str, Any]], project_id: str) -> dict
     Only the project's own images and public images count, because any project can share an image.
     The project's own image wins, and then the newest.
     """
-    fallback, named = {}, {}
-    for image in sorted(images, key=lambda one: (one["owner"] == project_id, one["created_at"])):
+    fallback, marked = {}, {}
+    for image in sorted(images, key=lambda each: (each["owner"] == project_id, each["created_at"])):
         is_public, name = image["visibility"] == "public", image.get(PROPERTY) or ""
         if is_public and image["name"] == DEFAULT_IMAGE:
             fallback[PUBLIC_PREFIX] = image["id"]
         if (is_public or image["owner"] == project_id) and 0 < len(name) <= NAME_CHARS_MAX:
-            named[name] = image["id"]
-    return fallback | named
+            marked[name] = image["id"]
+    return fallback | marked
 
 
 def lookup(images: Images, name: Any) -> Any:
