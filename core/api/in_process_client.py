@@ -76,8 +76,9 @@ class InProcessClient:
 def error_message_of(body: Any) -> str:
     """Extract the message from any service's error response body."""
     while isinstance(body, dict) and body:
-        if isinstance(body.get("message"), str):
-            return str(body["message"])
+        for key in ("message", "faultstring", "description"):  # The last two: Octavia, Barbican.
+            if isinstance(body.get(key), str):
+                return str(body[key])
         body = next(iter(body.values()))
     return str(body or "no reason was given")
 

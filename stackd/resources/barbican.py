@@ -49,6 +49,14 @@ class Secret(BarbicanResource):
     def fields(self, values: dict[str, Any]) -> dict[str, Any]:
         return {"payload_content_type": "text/plain", **values} if "payload" in values else values
 
+    async def prepare_create(self, context: ResourceContext) -> None:
+        """Store a binary payload outside the transaction, because PKCS#12 is slow to convert."""
+        if context.properties["payload_content_encoding"]:
+            context.data["stored"] = await super().create(context)
+
+    async def create(self, context: ResourceContext) -> str:
+        return str(context.data.pop("stored", None) or await super().create(context))
+
 
 class CertificateContainer(BarbicanResource):
     """OS::Barbican::CertificateContainer: references to a certificate and its private key."""
