@@ -75,7 +75,10 @@ SERVICES = (
         version_table="compute_version",
     ),
     ServiceEntry(
-        "load-balancer", "balancerd", requires=("network",), version_table="balancer_version"
+        "load-balancer",
+        "balancerd",
+        requires=("network", "key-manager"),
+        version_table="balancer_version",
     ),
     ServiceEntry(
         "ec2",

@@ -2,25 +2,78 @@
 
 from __future__ import annotations
 
+import re
+from functools import partial
+from typing import Any
+
+from authd.identity_api import on_project_deleted
+from balancerd.api.discovery import discovery_routes
+from balancerd.api.faults import error_response
+from balancerd.api.kinds import KINDS, QUOTA
+from balancerd.api.quotas import Quotas
+from balancerd.api.resources import Resources
+from balancerd.db.provisioning import PENDING_DELETE, begin_change
 from balancerd.migrations import SCHEMA
 from balancerd.rules import POLICY
 from balancerd.service import Service
-from core.api.discovery import discovery_routes
-from core.api.route import Route
+from balancerd.tables.tree import loadbalancer
+from core.api.app import ApiConventions, App
+from core.api.route import Match, Route, RouteTable
 from core.service.context import CatalogEntry, ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
+from core.sql import rows
+from core.sql.database import Connection
 from networkd.port_api import PortAPI
+from secretd.secret_api import SecretAPI
+
+UNIMPLEMENTED = ("/v2/octavia", "/v2/lbaas/flavorprofiles", "/v2/lbaas/availabilityzoneprofiles")
+
+
+class _AliasTable(RouteTable):
+    def find(self, method: str, path: str) -> Match:
+        return super().find(method, re.sub(r"^/v2\.0(?=/|$)", "/v2", path).removesuffix(".json"))
+
+
+class BalancerApp(App):
+    """The Load Balancer API, which also accepts the prefix `/v2.0` and the suffix `.json`."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.table = _AliasTable(self.table.routes, unimplemented=UNIMPLEMENTED)
 
 
 async def open_service(context: ServiceContext) -> Service:
     """Create the service's state when the API process starts."""
-    return context.create(Service, POLICY, context.require(PortAPI))
+    service = context.create(Service, POLICY, context.require(PortAPI), context.require(SecretAPI))
+    on_project_deleted(context.database, partial(delete_project_data, service))
+    return service
 
 
-def routes_of(_service: Service) -> list[Route]:
+async def delete_project_data(service: Service, db: Connection, project_id: str) -> None:
+    """Start the deletion of a project's load balancers, and delete its quota limits."""
+    for balancer in await rows.filter_by(db, loadbalancer, project_id=project_id):
+        await begin_change(db, service, balancer, PENDING_DELETE)
+    await QUOTA.reset(db, project_id)
+
+
+async def disable_blocker(db: Connection) -> str | None:
+    """Return a reason while load balancers exist, because only this service deletes their ports."""
+    count = await rows.count(db, loadbalancer)
+    return f"{count} load balancers exist: delete them first" if count else None
+
+
+def routes_of(service: Service) -> list[Route]:
     """Return all routes of the Load Balancer API."""
-    return discovery_routes("v2")
+    resources = [route for kind in KINDS for route in Resources(service, kind).routes()]
+    return discovery_routes() + resources + Quotas(service).routes()
 
 
-API = ApiDefinition("/load-balancer", POLICY, routes_of, [CatalogEntry("load-balancer", "octavia")])
-DEFINITION = ServiceDefinition(open_service, [API], SCHEMA)
+API = ApiDefinition(
+    "/load-balancer",
+    POLICY,
+    routes_of,
+    [CatalogEntry("load-balancer", "octavia")],
+    ApiConventions(error_response),
+    app_class=BalancerApp,
+)
+DEFINITION = ServiceDefinition(open_service, [API], SCHEMA, disable_blocker=disable_blocker)

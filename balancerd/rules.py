@@ -25,8 +25,8 @@ _OPERATIONS = {
     "provider": {"get_all": READ},
     "provider-flavor": {"get_all": ADMIN},
     "provider-availability-zone": {"get_all": ADMIN},
-    "flavor": {"get_all": READ, "get_one": READ},
-    "availability-zone": {"get_all": READ, "get_one": READ},
+    "flavor": {"get_all": READ},
+    "availability-zone": {"get_all": READ},
 }
 
 RULES = (

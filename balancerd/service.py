@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from core.service.base import BaseService
 from networkd.port_api import PortAPI
+from secretd.secret_api import SecretAPI
 
 
 @dataclass(frozen=True)
@@ -13,3 +14,4 @@ class Service(BaseService):
     """The load balancer service and the APIs of the services below it."""
 
     networks: PortAPI
+    secrets: SecretAPI

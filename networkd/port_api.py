@@ -203,7 +203,7 @@ class PortAPI:
         port_rows = await rows.filter_in(db, ports.TABLE, "id", port_ids, "created_us", "id")
         return await _ports(db, await self._ports.render_views(db, port_rows)) if port_rows else []
 
-    async def create_port(
+    async def create_port(  # noqa: PLR0913
         self,
         db: Connection,
         context: RequestContext,

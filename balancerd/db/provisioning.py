@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from balancerd.db import operating
 from balancerd.db.tree import CHILD_TABLES
 from balancerd.service import Service
@@ -19,7 +21,7 @@ async def begin_change(
     db: Connection, service: Service, balancer: LoadBalancerRow, status: str = PENDING_UPDATE
 ) -> None:
     """Give a load balancer a new version and a pending status, after its rows have changed."""
-    changes = {
+    changes: Any = {
         "version": loadbalancer.c.version + 1,
         "provisioning_status": status,
         "updated_us": service.now_us(),
@@ -43,7 +45,10 @@ async def finish_change(
     if balancer["provisioning_status"] == PENDING_DELETE:
         await purge(db, service, balancer)
         return
-    changes = {"provisioning_status": ERROR if failed else ACTIVE, "updated_us": service.now_us()}
+    changes: Any = {
+        "provisioning_status": ERROR if failed else ACTIVE,
+        "updated_us": service.now_us(),
+    }
     for table in CHILD_TABLES:
         in_tree, status = table.c.loadbalancer_id == balancer["id"], table.c.provisioning_status
         await rows.delete(db, table, in_tree, status == PENDING_DELETE)

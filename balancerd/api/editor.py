@@ -1,0 +1,324 @@
+"""Changes to the tree of one load balancer, in one write transaction."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Mapping
+
+from balancerd.api import checks
+from balancerd.api.faults import invalid, missing
+from balancerd.api.kinds import (
+    BALANCER,
+    CHILDREN,
+    KINDS,
+    L7POLICY,
+    L7RULE,
+    LISTENER,
+    MEMBER,
+    MONITOR,
+    POOL,
+    PROVIDERS,
+    QUOTA,
+    Kind,
+    Row,
+)
+from balancerd.api.vip import allocate_vip
+from balancerd.db.operating import NO_MONITOR, OFFLINE
+from balancerd.db.provisioning import (
+    PENDING,
+    PENDING_CREATE,
+    PENDING_DELETE,
+    PENDING_UPDATE,
+    begin_change,
+)
+from balancerd.service import Service
+from balancerd.tables.tree import certificate
+from core.api.context import RequestContext
+from core.api.fault import Fault, bad_request, conflict
+from core.errors import NotFound
+from core.sql import rows
+from core.sql.database import Connection
+from secretd.secret_api import TlsCertificate
+
+RULES_PER_POLICY_MAX = 50
+
+
+class Editor:
+    """Validates and writes one request's changes, and marks the affected rows as pending.
+
+    `certificates` holds the certificates that the request names, by reference. All methods raise
+    Fault, which aborts the transaction.
+    """
+
+    def __init__(
+        self,
+        db: Connection,
+        service: Service,
+        call: RequestContext,
+        certificates: Mapping[str, TlsCertificate],
+    ) -> None:
+        self._db, self._service, self._call, self._certificates = db, service, call, certificates
+        self._rows: dict[Kind, dict[str, Row]] = {kind: {} for kind in KINDS}
+        self._new_pools: dict[str, Row] = {}  # By name.
+        self._balancer: Row = {}
+
+    async def load(self, balancer_id: str, target: Kind) -> None:
+        """Read a tree in order to change a resource of the type `target`; 409 if it is pending."""
+        for kind in KINDS:
+            column = "id" if kind is BALANCER else "loadbalancer_id"
+            stored = await rows.filter_in(self._db, kind.table, column, [balancer_id])
+            self._rows[kind] = {row["id"]: row for row in stored}
+        self._balancer = self._rows[BALANCER][balancer_id]
+        if (status := self._balancer["provisioning_status"]) in PENDING:
+            raise conflict(
+                f"Invalid state {status} of loadbalancer resource {balancer_id}"
+                if target is BALANCER
+                else f"Load Balancer {balancer_id} is immutable and cannot be updated."
+            )
+
+    async def finish(self) -> None:
+        """Check the quotas, and start the change on the load balancer's host."""
+        project_id = self._balancer["project_id"]
+        for kind in KINDS:
+            added = len(self.select(kind, provisioning_status=PENDING_CREATE))
+            if added > (removed := self._count_deleted(kind)):
+                used = await QUOTA.get_usage(self._db, project_id, names=[kind.name])
+                await QUOTA.check_amount(
+                    self._db, project_id, kind.name, added - removed, used[kind.name] - added
+                )
+        status = self._balancer["provisioning_status"]
+        stored = await rows.by_id(self._db, BALANCER.table, self._balancer["id"])
+        assert stored is not None
+        await begin_change(
+            self._db, self._service, stored, status if status in PENDING else PENDING_UPDATE
+        )
+
+    def _count_deleted(self, kind: Kind) -> int:
+        return len(self._rows[kind]) - len(self.select(kind))
+
+    def get(self, kind: Kind, row_id: str) -> Row:
+        """Return a row of this tree, or raise Fault 404."""
+        if row_id not in self._rows[kind]:
+            raise missing(kind.label, row_id)
+        return self._rows[kind][row_id]
+
+    def select(self, kind: Kind, **columns: object) -> list[Row]:
+        """Return the rows with the given values, except those that are being deleted."""
+        return [
+            row
+            for row in self._rows[kind].values()
+            if row["provisioning_status"] != PENDING_DELETE
+            and all(row[name] == value for name, value in columns.items())
+        ]
+
+    async def create(self, kind: Kind, values: Row) -> Row:
+        """Create a resource and the resources that its body contains.
+
+        `values` includes the ID of the parent. For a load balancer, it includes the project ID.
+        """
+        values = {name: value for name, value in values.items() if value is not None}
+        project_id = self._balancer.get("project_id") or values["project_id"]
+        if {values.get(name) or project_id for name in ("project_id", "tenant_id")} != {project_id}:
+            raise invalid("project_id must be the project of the load balancer.")
+        for name in ("default_pool", "redirect_pool"):
+            if name in values:
+                if f"{name}_id" in values:
+                    raise invalid(f"{name} and {name}_id cannot be used together.")
+                values[f"{name}_id"] = (await self._nested_pool(values[name]))["id"]
+        row = {str(name): values.get(name, kind.default(name)) for name in kind.table.c.keys()}  # noqa: SIM118
+        row |= {
+            "id": self._service.new_id(),
+            "project_id": project_id,
+            "provisioning_status": PENDING_CREATE,
+            "operating_status": OFFLINE,
+            # The offset keeps the order of the resources of one request.
+            "created_us": self._service.now_us() + len(self._rows[kind]),
+        }
+        if kind is BALANCER:
+            if row["provider"] not in PROVIDERS:
+                raise bad_request(f"Provider '{row['provider']}' is not enabled.")
+            await allocate_vip(self._db, self._service, self._call, row)
+            self._balancer = row
+        else:
+            row["loadbalancer_id"] = self._balancer["id"]
+            await self._check_new(kind, row)
+        await self._check(kind, row, values)
+        await rows.insert(self._db, kind.table, row)
+        self._rows[kind][row["id"]] = row
+        await self._after_write(kind, row, values)
+        await self._create_nested(kind, row, values)
+        return row
+
+    async def _create_nested(self, kind: Kind, row: Row, values: Row) -> None:
+        for pool in values.get("pools", ()):
+            await self._nested_pool(pool)
+        for child in CHILDREN.get(kind, ()):
+            items = [values[child.key]] if child.key in values else values.get(child.plural, ())
+            for item in () if child is POOL else items:
+                await self.create(child, item | {f"{kind.name}_id": row["id"]})
+        if kind is POOL and "listener_id" in values:
+            listener = self.get(LISTENER, values["listener_id"])
+            if listener["default_pool_id"]:
+                raise conflict("This listener already has a default pool")
+            await self.update(LISTENER, listener, {"default_pool_id": row["id"]})
+
+    async def _nested_pool(self, values: Row) -> Row:
+        name = values.get("name") or ""
+        if values.keys() == {"name"}:
+            if name not in self._new_pools:
+                raise bad_request(f"Missing details for pool object: {name}")
+        elif name and name in self._new_pools:
+            raise invalid("Pool names must be unique when creating a fully populated loadbalancer.")
+        else:
+            self._new_pools[name] = await self.create(POOL, values)
+        return self._new_pools[name]
+
+    async def update(self, kind: Kind, row: Row, values: Row) -> None:
+        """Change a row of this tree. A null value restores the default."""
+        row |= {
+            name: kind.default(name) if value is None else value
+            for name, value in values.items()
+            if name in row and name != "project_id"
+        }
+        await self._check(kind, row, values)
+        await rows.update(self._db, kind.table, row["id"], row)
+        await self._after_write(kind, row, values)
+
+    async def delete(self, kind: Kind, row: Row) -> None:
+        """Mark a row of this tree and the rows below it as `PENDING_DELETE`."""
+        if kind is POOL and (policies := self.select(L7POLICY, redirect_pool_id=row["id"])):
+            raise conflict(f"Pool {row['id']} is in use by L7 policy {policies[0]['id']}")
+        await self._mark_pending(kind, row)
+        for child in CHILDREN.get(kind, ()):
+            for child_row in self.select(child, **{f"{kind.name}_id": row["id"]}):
+                await self.delete(child, child_row)
+        await self._write(kind, row, provisioning_status=PENDING_DELETE)
+        if kind is L7POLICY:
+            await self._renumber(row)
+
+    async def replace_members(self, pool_id: str, members: list[Row], *, keep_others: bool) -> None:
+        """Create or update members by address and port, and delete the pool's other members."""
+        current = {_endpoint(row): row for row in self.select(MEMBER, pool_id=pool_id)}
+        if len({_endpoint(values) for values in members}) < len(members):
+            raise invalid("Two members have the same address and protocol_port.")
+        for values in members:
+            if (row := current.pop(_endpoint(values), None)) is None:
+                await self.create(MEMBER, values | {"pool_id": pool_id})
+            elif values.get("subnet_id") not in {None, row["subnet_id"]}:
+                raise invalid(f"The subnet_id of member {row['id']} cannot be changed.")
+            else:
+                await self.update(MEMBER, row, values | {"subnet_id": row["subnet_id"]})
+        for row in () if keep_others else current.values():
+            await self.delete(MEMBER, row)
+
+    async def _check_new(self, kind: Kind, row: Row) -> None:
+        """Check the attributes that cannot change later."""
+        port = row.get("protocol_port")
+        if kind is LISTENER and self.select(LISTENER, protocol_port=port):
+            raise conflict(
+                "Another Listener on this Load Balancer is already using protocol "
+                f"{row['protocol']} and protocol_port {port}"
+            )
+        if kind is MONITOR and self.select(MONITOR, pool_id=row["pool_id"]):
+            raise conflict("This pool already has a health monitor")
+        if (
+            kind is L7RULE
+            and len(self.select(L7RULE, l7policy_id=row["l7policy_id"])) >= RULES_PER_POLICY_MAX
+        ):
+            raise conflict(f"Too many rules on L7 policy {row['l7policy_id']}")
+        if kind is MEMBER:
+            same_port = self.select(MEMBER, pool_id=row["pool_id"], protocol_port=port)
+            if _endpoint(row) in map(_endpoint, same_port):
+                raise conflict(
+                    f"Another member on this pool is already using ip {row['address']} on "
+                    f"protocol_port {port}"
+                )
+            if row["subnet_id"] and not await self._service.networks.usable_network_of(
+                self._db, self._call, row["subnet_id"], row["project_id"]
+            ):
+                raise missing("Subnet", row["subnet_id"], 400)
+            if not self.select(MONITOR, pool_id=row["pool_id"]):
+                row["operating_status"] = NO_MONITOR
+
+    async def _check(self, kind: Kind, row: Row, values: Row) -> None:
+        if kind is BALANCER and (row["vip_sg_ids"] or row["version"]) and "vip_sg_ids" in values:
+            for listener in self.select(LISTENER):
+                checks.check_listener(listener, row)
+            try:
+                await self._service.networks.set_groups(
+                    self._db, self._call, row["vip_port_id"], row["vip_sg_ids"]
+                )
+            except NotFound as error:
+                raise Fault(400, error.message) from None
+        elif kind is LISTENER:
+            checks.check_listener(row, self._balancer)
+            if row["default_pool_id"]:
+                checks.check_protocols(row, self.get(POOL, row["default_pool_id"]))
+        elif kind is POOL:
+            checks.check_pool(row)
+        elif kind is MONITOR:
+            checks.check_monitor(row)
+        elif kind is L7RULE:
+            checks.check_rule(row, values)
+        elif kind is L7POLICY:
+            listener = self.get(LISTENER, row["listener_id"])
+            if listener["protocol"] not in checks.HTTP_LISTENERS:
+                raise invalid(
+                    f"{listener['protocol']} protocol listeners do not support L7 policies."
+                )
+            checks.check_policy(row, values)
+            if row["redirect_pool_id"]:
+                checks.check_protocols(listener, self.get(POOL, row["redirect_pool_id"]))
+
+    async def _after_write(self, kind: Kind, row: Row, values: Row) -> None:
+        await self._mark_pending(kind, row)
+        if kind is L7POLICY:
+            await self._renumber(row)
+        elif kind is LISTENER and row["protocol"] == "TERMINATED_HTTPS":
+            requested, column = set(checks.certificate_references(values)), certificate.c.reference
+            unchanged = sorted(set(checks.certificate_references(row)) - requested)
+            await rows.delete(
+                self._db,
+                certificate,
+                certificate.c.listener_id == row["id"],
+                column.not_in(unchanged),
+            )
+            for reference in sorted(requested):
+                sealed = self._service.secrets.seal(row["id"], self._certificates[reference])
+                await rows.insert(
+                    self._db,
+                    certificate,
+                    {"listener_id": row["id"], "reference": reference, "sealed": sealed},
+                )
+
+    async def _renumber(self, policy: Row) -> None:
+        """Give a listener's policies the positions from 1, with `policy` at its own position."""
+        others = self.select(L7POLICY, listener_id=policy["listener_id"])
+        ordered = sorted(
+            (row for row in others if row is not policy), key=lambda row: row["position"]
+        )
+        if policy["provisioning_status"] != PENDING_DELETE:
+            ordered.insert(policy["position"] - 1, policy)
+        for position, row in enumerate(ordered, 1):
+            if row["position"] != position:
+                await self._write(L7POLICY, row, position=position)
+
+    async def _mark_pending(self, kind: Kind, row: Row) -> None:
+        """Set `PENDING_UPDATE` on a row and on the pool, policy and listeners above it."""
+        if row["provisioning_status"] not in PENDING:
+            await self._write(
+                kind, row, provisioning_status=PENDING_UPDATE, updated_us=self._service.now_us()
+            )
+        for parent in (POOL, L7POLICY, LISTENER):
+            if parent_id := row.get(f"{parent.name}_id"):
+                await self._mark_pending(parent, self.get(parent, parent_id))
+        for listener in self.select(LISTENER, default_pool_id=row["id"]) if kind is POOL else ():
+            await self._mark_pending(LISTENER, listener)
+
+    async def _write(self, kind: Kind, row: Row, **changes: object) -> None:
+        row |= changes
+        await rows.update(self._db, kind.table, row["id"], changes)
+
+
+def _endpoint(member: Row) -> tuple[object, int]:
+    return ipaddress.ip_address(member["address"]), member["protocol_port"]

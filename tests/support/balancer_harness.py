@@ -1,0 +1,98 @@
+"""In-process harness for the Load Balancer API, with the real Networking and key manager code."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+from authd.vault import Vault
+from balancerd import app, rules
+from balancerd.db import provisioning
+from balancerd.migrations import SCHEMA
+from balancerd.service import Service
+from balancerd.tables.tree import loadbalancer
+from core.auth.identity import Identity
+from core.auth.policy import Policy
+from core.http.server import Request
+from core.sql import rows
+from core.sql.schema_upgrade import migrate
+from networkd.port_api import PortAPI
+from secretd import app as secret_app
+from secretd.migrations import SCHEMA as SECRET_SCHEMA
+from secretd.rules import POLICY as SECRET_POLICY
+from secretd.secret_api import SecretAPI
+from secretd.service import Service as SecretService
+from tests.support.identity_harness import Reply, reply_of
+from tests.support.network_harness import Item, NetworkHarness
+
+ADDRESS = "http://cloud.test:5000"
+
+
+class BalancerHarness:
+    """The Load Balancer API without hosts. `settle` stands in for their reports."""
+
+    def __init__(self, directory: Path, url: str = "") -> None:
+        self.network = site = NetworkHarness(directory, url)
+        for schema in (SECRET_SCHEMA, SCHEMA):
+            site.run(migrate(site.database, schema))
+        secret_policy = Policy(SECRET_POLICY.rules, directory / "key-manager.yaml")
+        vault = Vault(directory / "vault", site.env)
+        secrets = SecretService(site.env, site.database, secret_policy, "", vault)
+        policy = Policy(rules.RULES, directory / "load-balancer.yaml")
+        self.service = Service(
+            site.env, site.database, policy, "", PortAPI(site.service), SecretAPI(secrets)
+        )
+
+        async def authenticate(request: Request) -> Identity:
+            return site.identity(request.header("x-auth-token") or "")
+
+        self._apps = {
+            "load-balancer": app.API.create_app(self.service, authenticate, ADDRESS),
+            "key-manager": secret_app.API.create_app(secrets, authenticate, ADDRESS),
+        }
+        self.subnet = site.network()[1]
+
+    def call(self, method: str, path: str, body: Any = None, *, who: str = "demo") -> Reply:
+        """Send a request. A `path` without a leading slash is below `/load-balancer/v2/lbaas`."""
+        parts = urlsplit(
+            path if path.startswith(("/", "http:")) else f"/load-balancer/v2/lbaas/{path}"
+        )
+        headers = {b"content-type": b"application/json", b"x-auth-token": who.encode()}
+        request = Request(method, parts.path, parts.query, headers)
+        data = b"" if body is None else json.dumps(body).encode()
+        request.body.length = len(data)
+        if data:
+            request.body.feed(data)
+        request.body.finish()
+        return reply_of(self.network.run(self._apps[parts.path.split("/")[1]].handle(request)))
+
+    def settle(self) -> None:
+        """End every pending change successfully."""
+
+        async def finish() -> None:
+            async with self.service.database.write() as db:
+                pending = provisioning.PENDING
+                for row in await rows.filter_in(db, loadbalancer, "provisioning_status", pending):
+                    await provisioning.finish_change(db, self.service, row)
+
+        self.network.run(finish())
+
+    def change(self, method: str, path: str, body: Any = None, *, who: str = "demo") -> Item:
+        """Send a request that must succeed, settle it, and return the resource in its response."""
+        reply = self.call(method, path, body, who=who)
+        assert reply.status < 300, reply
+        self.settle()
+        return next(iter(reply.body.values())) if reply.body else {}
+
+    def get(self, path: str, *, who: str = "demo") -> Any:
+        """Return the resource or the list at a path."""
+        reply = self.call("GET", path, who=who)
+        assert reply.status == 200, reply
+        return next(iter(reply.body.values()))
+
+    def balancer(self, **attributes: Any) -> Item:
+        """Create an active load balancer."""
+        body = {"loadbalancer": {"vip_subnet_id": self.subnet["id"], **attributes}}
+        return self.change("POST", "loadbalancers", body)

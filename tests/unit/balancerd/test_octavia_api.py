@@ -1,0 +1,290 @@
+"""The Load Balancer API: life cycles, validation, lists, quotas and the VIP port."""
+
+from __future__ import annotations
+
+import base64
+import datetime as dt
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from balancerd.app import delete_project_data
+from balancerd.db import operating
+from balancerd.tables import metadata, tree
+from core.sql import rows
+from tests.support.balancer_harness import BalancerHarness
+from tests.support.network_harness import PROJECTS, Item
+
+POOL = {"protocol": "HTTP", "lb_algorithm": "ROUND_ROBIN"}
+MONITOR = {"type": "HTTP", "delay": 1, "timeout": 1, "max_retries": 1}
+RULE = {"type": "PATH", "compare_type": "STARTS_WITH", "value": "/api"}
+MEMBERS = [{"address": f"10.0.0.{host}", "protocol_port": 80} for host in (10, 11)]
+POPULATED = {
+    "pools": [{"name": "web", **POOL, "members": MEMBERS, "healthmonitor": MONITOR}],
+    "listeners": [
+        {
+            "protocol": "HTTP",
+            "protocol_port": 80,
+            "default_pool": {"name": "web"},
+            "l7policies": [
+                {
+                    "action": "REDIRECT_TO_POOL",
+                    "redirect_pool": {"name": "api", **POOL},
+                    "rules": [RULE],
+                }
+            ],
+        }
+    ],
+}
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[BalancerHarness]:
+    harness = BalancerHarness(tmp_path)
+    yield harness
+    harness.network.close()
+
+
+def paths_of(balancer: Item) -> dict[str, str]:
+    """Return the path of one resource of each type in a `POPULATED` load balancer."""
+    [listener], pool = balancer["listeners"], balancer["pools"][0]
+    [policy] = listener["l7policies"]
+    return {
+        "loadbalancer": f"loadbalancers/{balancer['id']}",
+        "listener": f"listeners/{listener['id']}",
+        "pool": f"pools/{pool['id']}",
+        "member": f"pools/{pool['id']}/members/{pool['members'][0]['id']}",
+        "healthmonitor": f"healthmonitors/{pool['healthmonitor']['id']}",
+        "l7policy": f"l7policies/{policy['id']}",
+        "rule": f"l7policies/{policy['id']}/rules/{policy['rules'][0]['id']}",
+    }
+
+
+def row_count(site: BalancerHarness) -> int:
+    async def count() -> int:
+        async with site.service.database.read() as db:
+            return sum([await rows.count(db, table) for table in metadata.tables.values()])
+
+    return int(site.network.run(count()))
+
+
+def check_life_cycle(site: BalancerHarness) -> None:
+    paths = paths_of(site.balancer(**POPULATED))
+    for key, path in paths.items():
+        assert site.call("PUT", path, {key: {}}, who="other").status == 403
+        assert site.call("DELETE", path, who="demo:reader").status == 403
+        assert site.get(path, who="demo:reader")["provisioning_status"] == "ACTIVE"
+        updated = site.call("PUT", path, {key: {"tags": ["a"]}}).body[key]
+        assert (updated["provisioning_status"], updated["tags"]) == ("PENDING_UPDATE", ["a"])
+        assert site.call("DELETE", path).status == 409
+        site.settle()
+    assert len(site.get("pools?tags=a&admin_state_up=True&sort=name:desc")) == 1
+    assert site.call("DELETE", paths["loadbalancer"]).status == 400
+    site.change("DELETE", paths["pool"])
+    assert site.get(paths["listener"])["default_pool_id"] is None
+    assert site.call("GET", paths["healthmonitor"]).status == 404
+    site.change("DELETE", paths["loadbalancer"] + "?cascade=true")
+    assert row_count(site) == 0
+    assert site.network.list("port", "device_owner=Octavia") == []
+
+
+def test_life_cycle(site: BalancerHarness) -> None:
+    check_life_cycle(site)
+
+
+def test_life_cycle_on_postgresql(postgres: Any, tmp_path: Path) -> None:
+    site = BalancerHarness(tmp_path, postgres.new_database())
+    try:
+        check_life_cycle(site)
+    finally:
+        site.network.close()
+
+
+def test_invalid_values_are_rejected(site: BalancerHarness) -> None:
+    paths = paths_of(site.balancer(**POPULATED))
+    injected = "a\n  server evil 127.0.0.1:22"
+    updates: list[tuple[str, Item]] = [
+        ("listener", {"insert_headers": {"X-Forwarded-For": injected}}),
+        ("listener", {"insert_headers": {injected: "true"}}),
+        ("listener", {"allowed_cidrs": ["10.0.0.0/8\n"]}),
+        ("listener", {"allowed_cidrs": ["::/0"]}),
+        ("listener", {"tls_ciphers": injected}),
+        ("listener", {"hsts_max_age": 1}),
+        ("listener", {"client_authentication": "MANDATORY"}),
+        ("listener", {"protocol_port": 81}),
+        ("pool", {"session_persistence": {"type": "APP_COOKIE", "cookie_name": injected}}),
+        ("pool", {"session_persistence": {"type": "APP_COOKIE"}}),
+        ("pool", {"tls_enabled": True}),
+        ("healthmonitor", {"url_path": f"/{injected}"}),
+        ("healthmonitor", {"expected_codes": "200\n"}),
+        ("healthmonitor", {"domain_name": injected, "http_version": 1.1}),
+        ("l7policy", {"redirect_url": f"http://{injected}"}),
+        ("l7policy", {"redirect_prefix": "http://a/%[env(HOME)]"}),
+        ("l7policy", {"action": "REDIRECT_TO_URL"}),
+        ("rule", {"value": injected}),
+        ("rule", {"type": "HEADER", "key": "a) or (b"}),
+        ("rule", {"compare_type": "REGEX", "value": "("}),
+        ("member", {"monitor_address": "127.0.0.1"}),
+    ]
+    for key, values in updates:
+        reply = site.call("PUT", paths[key], {key: values})
+        assert (reply.status, reply.body["faultcode"]) == (400, "Client"), values
+    addresses = "127.0.0.2 0.0.0.0 169.254.169.254 224.0.0.1 255.255.255.255 ::1 :: fe80::1 ff02::1"
+    addresses += " ::ffff:127.0.0.1 fd00:ec2::254 fd00::1%eth0 localhost"
+    members = [{"address": address} for address in addresses.split()]
+    site.network.outside()
+    site.network.network(who="other")
+    members += [
+        {"address": "10.0.0.5", "subnet_id": subnet["id"]}
+        for subnet in site.network.list("subnet", who="admin")
+        if subnet["id"] != site.subnet["id"]
+    ]
+    for member in members:
+        body = {"member": {"protocol_port": 80, **member}}
+        assert site.call("POST", paths["pool"] + "/members", body).status == 400, member
+
+
+def test_member_health_reaches_the_status_tree(site: BalancerHarness) -> None:
+    balancer = site.balancer(**POPULATED)
+    paths = paths_of(balancer)
+
+    async def report(*statuses: str) -> None:
+        async with site.service.database.write() as db:
+            for member, status in zip(balancer["pools"][0]["members"], statuses, strict=True):
+                await rows.update(db, tree.member, member["id"], {"operating_status": status})
+            await operating.refresh(db, balancer["id"])
+
+    for members, expected in (
+        (("ONLINE", "ONLINE"), ("ONLINE", "ONLINE")),
+        (("ONLINE", "ERROR"), ("DEGRADED", "DEGRADED")),
+        (("ERROR", "ERROR"), ("DEGRADED", "ERROR")),  # The second pool still serves.
+    ):
+        site.network.run(report(*members))
+        root = site.get(paths["loadbalancer"] + "/status")["loadbalancer"]
+        pool = root["listeners"][0]["pools"][0]
+        assert (root["operating_status"], pool["operating_status"]) == expected
+    site.change("DELETE", paths["healthmonitor"])
+    assert site.get(paths["member"])["operating_status"] == "NO_MONITOR"
+
+
+def test_batch_update_and_quotas(site: BalancerHarness) -> None:
+    paths = paths_of(site.balancer(**POPULATED))
+    members, quota = paths["pool"] + "/members", f"quotas/{PROJECTS['demo']}"
+    assert site.call("PUT", quota, {"quota": {"member": 2}}).status == 403
+    site.change("PUT", quota, {"quota": {"member": 2}}, who="admin")
+    batch = {"members": [{**MEMBERS[0], "weight": 5}, {"address": "10.0.0.12", "protocol_port": 1}]}
+    assert site.call("PUT", members + "?additive_only=true", batch).status == 403
+    site.change("PUT", members, batch)
+    assert site.get(paths["member"])["weight"] == 5
+    assert [row["address"] for row in site.get(members)] == ["10.0.0.10", "10.0.0.12"]
+
+    async def delete_project() -> None:
+        async with site.service.database.write() as db:
+            await delete_project_data(site.service, db, PROJECTS["demo"])
+
+    site.network.run(delete_project())
+    site.settle()
+    assert row_count(site) == 0
+
+
+def test_policy_positions_and_paging(site: BalancerHarness) -> None:
+    balancer = site.balancer(listeners=[{"protocol": "HTTP", "protocol_port": 80}])
+    values = {"listener_id": balancer["listeners"][0]["id"], "action": "REJECT"}
+    ids = {
+        name: site.change(
+            "POST", "l7policies", {"l7policy": {**values, "name": name, "position": at}}
+        )["id"]
+        for name, at in (("a", None), ("b", 1), ("c", 9), ("d", 2))
+    }
+    site.change("PUT", f"l7policies/{ids['b']}", {"l7policy": {"position": 3}})
+    site.change("DELETE", f"l7policies/{ids['a']}")
+    first = site.call(
+        "GET", "/load-balancer/v2.0/lbaas/l7policies?sort=position&limit=2&fields=name,position"
+    ).body
+    assert first["l7policies"] == [{"name": "d", "position": 1}, {"name": "b", "position": 2}]
+    second = site.call("GET", first["l7policies_links"][0]["href"]).body
+    assert second["l7policies"] == [{"name": "c", "position": 3}]
+    assert site.get(second["l7policies_links"][0]["href"]) == first["l7policies"]
+    assert site.get("l7policies", who="other") == []
+    assert site.call("GET", "l7policies?colour=red").status == 400
+
+
+def test_vip_port_is_protected_until_the_balancer_is_deleted(site: BalancerHarness) -> None:
+    network = site.network
+    port_id = network.make("port", network_id=site.subnet["network_id"])["id"]
+    request = {"loadbalancer": {"vip_port_id": port_id}}
+    assert site.call("POST", "loadbalancers", request, who="other").status == 400
+    balancer = site.change("POST", "loadbalancers", request)
+    assert site.call("POST", "loadbalancers", request).status == 409
+    assert network.call("DELETE", f"/ports/{port_id}").status == 409
+    for change in ({"device_id": ""}, {"device_owner": ""}, {"fixed_ips": []}):
+        assert network.update("port", port_id, **change).status == 409
+    outside = network.outside()
+    network.router(site.subnet, outside=outside)
+    floating = network.make("floatingip", floating_network_id=outside["id"], port_id=port_id)
+    assert floating["fixed_ip_address"] == balancer["vip_address"]
+    site.change("DELETE", f"loadbalancers/{balancer['id']}")
+    assert network.update("port", port_id, device_owner="Octavia").status == 409
+    assert network.call("DELETE", f"/ports/{port_id}").status == 204
+
+
+def store_certificate(site: BalancerHarness, who: str) -> str:
+    """Store a self-signed certificate in a container, and return the container's URL."""
+    key, start = (
+        ec.generate_private_key(ec.SECP256R1()),
+        dt.datetime(2020, 1, 1, tzinfo=dt.UTC),
+    )
+    name = x509.Name.from_rfc4514_string("CN=www.example.com")
+    builder = x509.CertificateBuilder(
+        name, name, key.public_key(), 1, start, start.replace(year=2099)
+    )
+    pem = serialization.Encoding.PEM
+    payloads = {
+        "certificate": builder.sign(key, hashes.SHA256()).public_bytes(pem),
+        "private_key": key.private_bytes(
+            pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+        ),
+    }
+    references = []
+    for part, payload in payloads.items():
+        secret = {
+            "payload": base64.b64encode(payload).decode(),
+            "payload_content_type": "application/octet-stream",
+            "payload_content_encoding": "base64",
+        }
+        reply = site.call("POST", "/key-manager/v1/secrets", secret, who=who)
+        references.append({"name": part, "secret_ref": reply.body["secret_ref"]})
+    container = {"type": "certificate", "secret_refs": references}
+    return str(
+        site.call("POST", "/key-manager/v1/containers", container, who=who).body["container_ref"]
+    )
+
+
+def test_listener_keeps_a_copy_of_a_readable_certificate(site: BalancerHarness) -> None:
+    values = {
+        "loadbalancer_id": site.balancer()["id"],
+        "protocol": "TERMINATED_HTTPS",
+        "protocol_port": 443,
+    }
+    own, foreign = store_certificate(site, "demo"), store_certificate(site, "other")
+    for references in ([], [foreign]):
+        body = {"listener": {**values, "sni_container_refs": references}}
+        assert site.call("POST", "listeners", body).status == 400
+    listener = site.change(
+        "POST", "listeners", {"listener": {**values, "default_tls_container_ref": own}}
+    )
+    assert listener["tls_versions"] == ["TLSv1.2", "TLSv1.3"]
+    assert site.call("DELETE", own).status == 204
+    site.change("PUT", f"listeners/{listener['id']}", {"listener": {"hsts_max_age": 60}})
+
+    async def stored_chain() -> str:
+        async with site.service.database.read() as db:
+            [row] = await rows.filter_by(db, tree.certificate, listener_id=listener["id"])
+        return site.service.secrets.unseal(listener["id"], row["sealed"]).chain_pem
+
+    assert "BEGIN CERTIFICATE" in site.network.run(stored_chain())
