@@ -1,4 +1,4 @@
-"""The alarm action that is the ARN of an SNS topic in the alarm's project. Pure.
+"""The alarm action that is the ARN of an SNS topic in the alarm's project.
 
 The message has the fields of a CloudWatch notification that describe the state change.
 """

@@ -66,14 +66,15 @@ def query_of(values: Mapping[str, Any], label: str, value: str) -> str:
     """Return the PromQL query of an alarm on the servers whose `label` has the given value."""
     series, period_s = METRICS[values["MetricName"]][0], values["Period"]
     selector = f"{{{label}={json.dumps(value)}}}"
-    # A range includes both of its ends, so one second less keeps adjacent periods apart.
+    # A range includes both of its ends, so a millisecond less keeps adjacent periods apart.
+    span = f"{period_s * 1000 - 1}ms"
     if series == CPU:
-        points = f"{CPU}{selector}[{period_s - 1}s]"
+        points = f"{CPU}{selector}[{span}]"
     else:
         # Disks and interfaces have no group label. As in AWS, a point is the count of one minute.
         rates = f"irate({series}{selector if label == 'instance' else ''}[3m])"
         per_server = f"sum by (instance) ({rates}) * 60 and on (instance) {CPU}{selector}"
-        points = f"({per_server})[{period_s - 1}s:60s]"
+        points = f"({per_server})[{span}:60s]"
     function, operator = STATISTICS[values["Statistic"]], OPERATORS[values["ComparisonOperator"]]
     breach = f"{function}({function}_over_time({points})) {operator} bool {values['Threshold']}"
     window = f"[{period_s * values['EvaluationPeriods']}s:{period_s}s]"

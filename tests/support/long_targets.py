@@ -108,6 +108,9 @@ TARGETS = {
         "Real guests: live migration, with killed daemons and lost hosts",
         "contract/test_migrator.py system/test_live_migration.py",
     ),
+    "guests-ec2": Target(
+        "Real guests: the EC2 API and CloudFormation", "api/test_stack_web_service.py"
+    ),
     "guests-debian": Target(
         "Real guests: Debian with cloud-init and the metadata service",
         "system/test_cloud_image.py::*[metadata-service]",

@@ -28,7 +28,7 @@ def alarm(metric: str, statistic: str, threshold: int, **more: Any) -> dict[str,
     values = {"Namespace": "AWS/EC2", "MetricName": metric, "Statistic": statistic}
     values |= {"ComparisonOperator": "GreaterThanThreshold"}
     dimensions = [{"Name": "AutoScalingGroupName", "Value": GROUP}]
-    numbers = {"Threshold": threshold, "Period": 60, "EvaluationPeriods": 2}
+    numbers = {"Threshold": threshold, "Period": 60, "EvaluationPeriods": 3, "DatapointsToAlarm": 2}
     return resource("AWS::CloudWatch::Alarm", **values | numbers | more, Dimensions=dimensions)
 
 
