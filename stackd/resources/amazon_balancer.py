@@ -274,15 +274,15 @@ async def _sync_policy(
     description = f"{priority} {digest}"
     async with context.service.database.shared_transaction():
         policies = await _policies_of(context, listener_arn)
-        own = [policy for policy in policies if policy["name"] == context.id]
-        if fields and all(policy["description"] != description for policy in own):
-            if any(_priority(policy) == priority for policy in policies if policy not in own):
+        current = [policy for policy in policies if policy["name"] == context.id]
+        if fields and all(policy["description"] != description for policy in current):
+            if any(_priority(policy) == priority for policy in policies if policy not in current):
                 raise Refused("PriorityInUse", f"Priority '{priority}' is currently in use")
             position = 1 + sum(_priority(policy) < priority for policy in policies)
             body = {"name": context.id, "description": description, "position": position}
             body |= {**fields, "listener_id": _id_in(listener_arn)}
             await call(context, "POST", POLICIES, {"l7policy": body})
-    for policy in own:
+    for policy in current:
         if policy["description"] != description:
             await call(context, "DELETE", f"{POLICIES}/{policy['id']}")
 

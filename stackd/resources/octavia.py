@@ -33,7 +33,7 @@ REFERENCES = {
     "vip_subnet": ("vip_subnet_id", f"{NETWORKS}/subnets"),
 }
 ENABLED = {"admin_state_up": Property("boolean", default=True, change=IN_PLACE)}
-NAMED = {**ENABLED, "name": TEXT, "description": TEXT}
+COMMON = {**ENABLED, "name": TEXT, "description": TEXT}
 FIXED_TEXT = Property(change=REPLACE)
 PORT = Property("integer", required=True, minimum=1, maximum=65_535, change=REPLACE)
 POOL = Property(required=True, change=REPLACE, refers="pool")
@@ -166,7 +166,7 @@ class LoadBalancer(OctaviaResource):
         "flavor_id", "pools", "vip_address", "vip_port_id", "vip_subnet_id"
     )
     properties: ClassVar = {
-        **NAMED,
+        **COMMON,
         **dict.fromkeys(("provider", "tenant_id", "vip_address"), FIXED_TEXT),
         "vip_subnet": Property(required=True, change=REPLACE, refers="subnet"),
         **not_implemented("availability_zone", "flavor"),
@@ -181,7 +181,7 @@ class Listener(OctaviaResource):
     required_if: ClassVar = {"default_tls_container_ref": ("protocol", ("TERMINATED_HTTPS",))}
     attributes: ClassVar = service_attributes("default_pool_id", "loadbalancers")
     properties: ClassVar = {
-        **NAMED,
+        **COMMON,
         "protocol": PROTOCOL,
         "protocol_port": PORT,
         "loadbalancer": Property(change=REPLACE, refers="loadbalancer"),
@@ -209,7 +209,7 @@ class Pool(OctaviaResource):
     one_required = ("listener", "loadbalancer")
     attributes: ClassVar = service_attributes("healthmonitor_id", "listeners", "members")
     properties: ClassVar = {
-        **NAMED,
+        **COMMON,
         "protocol": PROTOCOL,
         "lb_algorithm": choice("ROUND_ROBIN LEAST_CONNECTIONS SOURCE_IP SOURCE_IP_PORT", IN_PLACE),
         "listener": Property(change=REPLACE, refers="listener"),
@@ -292,7 +292,7 @@ class L7Policy(OctaviaResource):
     }
     attributes: ClassVar = service_attributes("rules")
     properties: ClassVar = {
-        **NAMED,
+        **COMMON,
         "listener": Property(required=True, change=REPLACE, refers="listener"),
         "action": choice("REJECT REDIRECT_TO_POOL REDIRECT_TO_URL", IN_PLACE),
         "redirect_pool": Property(change=IN_PLACE, refers="pool"),

@@ -1,0 +1,210 @@
+"""Tests of stacks with load balancers, against the real API and a host that applies all changes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import balancerd.app
+import balancerd.migrations
+import balancerd.rules
+import balancerd.service
+import secretd.app
+import secretd.migrations
+import secretd.rules
+import secretd.service
+from authd.vault import Vault
+from balancerd.db import provisioning
+from balancerd.tables.tree import LoadBalancerRow, loadbalancer
+from core.auth.policy import Policy
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.schema_upgrade import migrate
+from secretd.secret_api import SecretAPI
+from stackd.resources.octavia import BASE
+from tests.support.compute_harness import IMAGE
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    call_service,
+    resource,
+    template_of,
+)
+from tests.unit.stackd.test_schemas import completed_ids
+
+ELB, NEUTRON = "AWS::ElasticLoadBalancingV2::", "/network/v2.0"
+
+
+class BalancerSite(OrchestrationHarness):
+    """A harness whose load balancers stay pending until the next `run_until_idle`."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        common = self.env, self.database
+        vault = Vault(directory / "secrets", self.env)
+        policy = Policy(secretd.rules.RULES, directory / "policy" / "key-manager.yaml")
+        secrets = secretd.service.Service(*common, policy, "node1", vault)
+        policy = Policy(balancerd.rules.RULES, directory / "policy" / "load-balancer.yaml")
+        self.balancers = balancerd.service.Service(
+            *common, policy, "node1", self.networks.api, SecretAPI(secrets)
+        )
+        authenticate, address = self.app._authenticate, "http://cloud.test:5000"
+        for schema in (secretd.migrations.SCHEMA, balancerd.migrations.SCHEMA):
+            self.run(migrate(self.database, schema))
+        self.service.apps.add(
+            secretd.app.API.create_app(secrets, authenticate, address),
+            balancerd.app.API.create_app(self.balancers, authenticate, address),
+        )
+        external = {"network": {"name": "public", "router:external": True}}
+        network_id = self.admin("POST", "/networks", external, prefix=NEUTRON).body["network"]["id"]
+        subnet = {"network_id": network_id, "cidr": "203.0.113.0/24", "ip_version": 4}
+        self.admin("POST", "/subnets", {"subnet": subnet}, prefix=NEUTRON)
+
+    def run_until_idle(self, timeout_s: float = 20) -> None:
+        async def finish_changes() -> None:
+            async with self.database.write() as db:
+                for status in provisioning.PENDING:
+                    for row in await rows.filter_by(db, loadbalancer, provisioning_status=status):
+                        await provisioning.finish_change(db, self.balancers, row)
+
+        self.run(finish_changes())
+        super().run_until_idle(timeout_s)
+
+    def listed(self, path: str) -> list[dict[str, Any]]:
+        """Return the objects of an Octavia collection."""
+        return list(call_service(self, "GET", f"{BASE}/{path}")[path.rpartition("/")[2]])
+
+
+async def begin_without_host(
+    db: Connection, service: object, balancer: LoadBalancerRow, status: str
+) -> None:
+    changes = {"provisioning_status": status, "version": balancer["version"] + 1}
+    await rows.update(db, loadbalancer, balancer["id"], changes)
+
+
+@pytest.fixture
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[BalancerSite]:
+    monkeypatch.setattr("balancerd.api.editor.begin_change", begin_without_host)
+    harness = BalancerSite(tmp_path)
+    yield harness
+    harness.close()
+
+
+def ref(name: str) -> dict[str, str]:
+    return {"get_resource": name}
+
+
+def octavia_template(service: str, *, weight: int, monitor: str, **action: Any) -> dict[str, Any]:
+    def part(noun: str, **properties: Any) -> dict[str, Any]:
+        return {"type": f"OS::{service}::{noun}", "properties": properties}
+
+    member = part(
+        "PoolMember", pool=ref("pool"), address="10.9.0.10%index%", protocol_port=80, weight=weight
+    )
+    timing = {"delay": 2, "timeout": 1, "max_retries": 2}
+    return template_of(
+        {"address": {"get_attr": ["balancer", "vip_address"]}},
+        net=resource("OS::Neutron::Net"),
+        subnet=resource("OS::Neutron::Subnet", network=ref("net"), cidr="10.9.0.0/24"),
+        balancer=part("LoadBalancer", vip_subnet=ref("subnet")),
+        listener=part("Listener", loadbalancer=ref("balancer"), protocol="HTTP", protocol_port=80),
+        pool=part("Pool", listener=ref("listener"), protocol="HTTP", lb_algorithm="ROUND_ROBIN"),
+        monitor=part("HealthMonitor", pool=ref("pool"), type=monitor, **timing),
+        members=resource("OS::Heat::ResourceGroup", count=3, resource_def=member),
+        policy=part("L7Policy", listener=ref("listener"), **action),
+        rule=part(
+            "L7Rule", l7policy=ref("policy"), type="PATH", compare_type="EQUAL_TO", value="/a"
+        ),
+    )
+
+
+def test_parallel_changes_wait_for_the_load_balancer(site: BalancerSite) -> None:
+    """The update also renames the types, and replaces the pool's only health monitor."""
+    first = octavia_template("Neutron::LBaaS", weight=1, monitor="TCP", action="REJECT")
+    before = completed_ids(site, site.make(first))
+    assert site.told()["address"].startswith("10.9.0.")
+    action = {"action": "REDIRECT_TO_URL", "redirect_url": "https://a.test/"}
+    second = octavia_template("Octavia", weight=5, monitor="HTTP", **action)
+    after = completed_ids(site, site.change(second))
+    assert {name for name in before if before[name] != after[name]} == {"monitor"}
+    assert [item["weight"] for item in site.listed(f"pools/{after['pool']}/members")] == [5] * 3
+    assert [item["type"] for item in site.listed("healthmonitors")] == ["HTTP"]
+    assert [item["redirect_url"] for item in site.listed("l7policies")] == ["https://a.test/"]
+    assert (site.delete(), site.listed("loadbalancers")) == ("DELETE_COMPLETE", [])
+
+
+def test_example_template_is_valid(site: BalancerSite) -> None:
+    examples, member = Path(__file__).parents[3] / "docs" / "examples", "load-balancer-member.yaml"
+    body = {"stack_name": "one", "template": (examples / "load-balancer.yaml").read_text()}
+    files = {member: (examples / member).read_text()}
+    reply = site.stack("POST", "/stacks/preview", {**body, "files": files})
+    assert reply.status == 200, reply
+
+
+def test_secret_reference_satisfies_its_constraint(site: BalancerSite) -> None:
+    secret = resource("OS::Barbican::Secret", payload="text")
+    container = resource("OS::Barbican::CertificateContainer", certificate_ref=ref("secret"))
+    url = completed_ids(site, site.make(template_of(secret=secret, container=container)))["secret"]
+    parameter = {"type": "string", "constraints": [{"custom_constraint": "barbican.secret"}]}
+    template = template_of() | {"parameters": {"secret": parameter}}
+    body = {"template": template, "parameters": {"secret": url}}
+    assert site.stack("POST", "/validate", body).status == 200
+    assert site.delete() == "DELETE_COMPLETE"
+    assert site.stack("POST", "/validate", body).status == 400
+
+
+def amazon_template(size: int, image_priority: int, check_path: str) -> dict[str, Any]:
+    def rule(priority: int, path: str, action: Any) -> dict[str, Any]:
+        properties = {"ListenerArn": ref("listener"), "Priority": priority, "Actions": [action]}
+        condition = {"Field": "path-pattern", "Values": [path]}
+        return resource(f"{ELB}ListenerRule", Conditions=[condition], **properties)
+
+    forward = {"Type": "forward", "TargetGroupArn": ref("targets")}
+    reject = {"Type": "fixed-response", "FixedResponseConfig": {"StatusCode": "403"}}
+    http, vpc = {"Port": 80, "Protocol": "HTTP"}, {"VpcId": ref("vpc")}
+    group = {"MinSize": size, "MaxSize": size, "LaunchConfigurationName": ref("launch")}
+    group |= {"VPCZoneIdentifier": [ref("subnet")], "TargetGroupARNs": [ref("targets")]}
+    return template_of(
+        {"name": {"get_attr": ["balancer", "DNSName"]}},
+        vpc=resource("AWS::EC2::VPC", CidrBlock="10.30.0.0/16"),
+        subnet=resource("AWS::EC2::Subnet", CidrBlock="10.30.1.0/24", **vpc),
+        web=resource("AWS::EC2::SecurityGroup", GroupDescription="web", **vpc),
+        balancer=resource(
+            f"{ELB}LoadBalancer", Subnets=[ref("subnet")], SecurityGroups=[ref("web")]
+        ),
+        gateway=resource("AWS::EC2::InternetGateway"),
+        link=resource("AWS::EC2::VPCGatewayAttachment", InternetGatewayId=ref("gateway"), **vpc),
+        targets=resource(f"{ELB}TargetGroup", HealthCheckPath=check_path, **http, **vpc),
+        listener=resource(
+            f"{ELB}Listener", LoadBalancerArn=ref("balancer"), DefaultActions=[forward], **http
+        ),
+        images=rule(image_priority, "/img/*", forward),
+        private=rule(20, "/img/private/*", reject),
+        launch=resource("AWS::AutoScaling::LaunchConfiguration", ImageId=IMAGE, InstanceType="f1"),
+        group=resource("AWS::AutoScaling::AutoScalingGroup", **group),
+    )
+
+
+def test_scaling_group_and_rules_follow_the_template(site: BalancerSite) -> None:
+    def check(size: int, actions: list[str], check_path: str) -> None:
+        (pool,) = site.listed("pools")
+        servers = {server["id"] for server in site.call("GET", "/servers").body["servers"]}
+        assert {item["name"] for item in site.listed(f"pools/{pool['id']}/members")} == servers
+        assert len(servers) == size
+        policies = sorted(site.listed("l7policies"), key=lambda policy: policy["position"])
+        assert [policy["action"] for policy in policies] == actions
+        assert [item["url_path"] for item in site.listed("healthmonitors")] == [check_path]
+        assert [item["default_pool_id"] for item in site.listed("listeners")] == [pool["id"]]
+
+    arns = completed_ids(site, site.make(amazon_template(2, 10, "/")))
+    assert arns["balancer"].startswith("arn:aws:elasticloadbalancing:")
+    assert site.told()["name"].startswith("203.0.113.")
+    assert site.listed("loadbalancers")[0]["vip_sg_ids"] == [arns["web"]]
+    check(2, ["REDIRECT_TO_POOL", "REJECT"], "/")
+    assert completed_ids(site, site.change(amazon_template(1, 30, "/up"))) == arns
+    check(1, ["REJECT", "REDIRECT_TO_POOL"], "/up")
+    assert "currently in use" in site.change(amazon_template(1, 20, "/up"))["stack_status_reason"]
+    assert (site.delete(), site.listed("loadbalancers")) == ("DELETE_COMPLETE", [])
+    assert call_service(site, "GET", f"{NEUTRON}/floatingips")["floatingips"] == []
