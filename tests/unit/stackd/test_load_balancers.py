@@ -80,8 +80,10 @@ class BalancerSite(OrchestrationHarness):
 async def begin_without_host(
     db: Connection, service: object, balancer: LoadBalancerRow, status: str
 ) -> None:
-    changes = {"provisioning_status": status, "version": balancer["version"] + 1}
-    await rows.update(db, loadbalancer, balancer["id"], changes)
+    version = balancer["version"] + 1
+    await rows.update(
+        db, loadbalancer, balancer["id"], {"provisioning_status": status, "version": version}
+    )
 
 
 @pytest.fixture
