@@ -38,7 +38,7 @@ def _stored_on(kind: Kind, resource: JsonObject) -> dict[str, str]:
 
 def tags_of(kind: Kind, resource: JsonObject, record: JsonObject) -> dict[str, str]:
     """Return the tags of a resource from `resources.fetch`, given its record."""
-    tags = _stored_on(kind, resource) | record.get("tags", {})
+    tags: dict[str, str] = _stored_on(kind, resource) | record.get("tags", {})
     name = resource.get("name")
     if kind in NAMED_BY_TAG and name and name != record.get("placeholder_name"):
         tags["Name"] = name
