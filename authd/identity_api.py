@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any, Protocol
 
 import msgspec
 import sqlalchemy as sa
 
-from authd.accounts import numbers
+from authd.accounts import numbers, sessions
 from authd.assignment import grants
 from authd.authentication import authenticator
 from authd.basic_auth import basic_authenticator
@@ -32,7 +33,7 @@ class IamActions(Protocol):
     """IAM actions for other services. The IAM service provides the implementation."""
 
     async def __call__(
-        self, project_id: str, user_id: str, action: str, parameters: Mapping[str, str], /
+        self, project_id: str, user_id: str, action: str, parameters: Mapping[str, Any], /
     ) -> Mapping[str, Any]:
         """Run an IAM action for an administrator of a project. Raise NotFound or Refused."""
         ...
@@ -47,6 +48,8 @@ class IdentityAPI:
         vault: The encryption of stored secrets.
         revoked: The revocations that apply to tokens.
         stack_users: The users with which the guests of stacks log in.
+        role_grants: The lookups of the services that use IAM roles, by service principal.
+        issue_service_session: See `authd.accounts.sessions.issue_service_session`.
     """
 
     def __init__(self, service: Service) -> None:
@@ -56,6 +59,8 @@ class IdentityAPI:
         self.vault = service.vault
         self.revoked = service.revoked
         self.stack_users = StackUsers(service)
+        self.role_grants = service.role_grants
+        self.issue_service_session = partial(sessions.issue_service_session, service)
 
     def token_authenticator(self, service_type: str, prefix: str) -> Authenticate:
         """Return the token authenticator for an API with this catalog type and URL prefix."""

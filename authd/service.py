@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from authd.default_endpoints import Origins, origins_for
 from authd.federation.oidc import OpenIdConnect
 from authd.identity.password import Hasher
 from authd.login.known_addresses import KnownAddresses
+from authd.tables.account import MemberRow
 from authd.vault import Vault
 from core.api.call import ApiRequest
 from core.auth.keyring import Keyring
@@ -15,9 +17,12 @@ from core.auth.revocation import RevocationList
 from core.installation import Config
 from core.service.base import BaseService
 from core.settings.identity import IdentitySettings
+from core.sql.database import Connection
 
 TOKEN_LIFETIME_S = 3600
 TREE_DEPTH_MAX = 5
+# Returns the role that a service's grant currently gives. See `authd.accounts.sessions`.
+RoleOfGrant = Callable[[Connection, str], Awaitable[MemberRow | None]]
 
 
 @dataclass(frozen=True)
@@ -26,6 +31,7 @@ class Service(BaseService):
 
     Attributes:
         node_config: This node's settings if other nodes may serve the same catalog, or else None.
+        role_grants: The lookup of each service that uses IAM roles, by service principal.
     """
 
     keyring: Keyring
@@ -36,6 +42,7 @@ class Service(BaseService):
     oidc: OpenIdConnect
     settings: IdentitySettings = field(default_factory=IdentitySettings)
     node_config: Config | None = None
+    role_grants: dict[str, RoleOfGrant] = field(default_factory=dict)
 
     def origins(self, call: ApiRequest) -> Origins | None:
         """Return the default endpoints' addresses for a request, or None if they are fixed."""

@@ -88,6 +88,7 @@ async def open_service(context: ServiceContext) -> Service:
         identity.vault,
     )
     context.provide(ServerAPI, ServerAPI(service))
+    context.provide(Service, service)
     subscribe(service, context.callbacks)
     context.handlers[consoles.PATH] = ConsoleProxy(service, identity.revoked.revoked).handle
     nodes = context.find(ClusterNodes)

@@ -5,7 +5,9 @@ These include the database, the policy, the underlying services and change notif
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from typing import Any
 
 from authd.vault import Vault
 from blockd.volume_api import VolumeAPI
@@ -22,6 +24,9 @@ from networkd.port_api import PortAPI
 DEFAULT_ZONE = "nova"  # Zone of hosts that no aggregate assigns to another zone.
 DOWN_AFTER_US = HEARTBEAT_TIMEOUT_US  # A host that has not reported for this long is down.
 
+# Takes a request, its path segments and the guest's `MetadataInputs`. Returns an `ApiResponse`.
+Ec2Metadata = Callable[..., Awaitable[Any]]
+
 
 @dataclass(frozen=True)
 class Service(BaseService):
@@ -37,6 +42,9 @@ class Service(BaseService):
     desired_state_changed: NotifierRegistry = field(default_factory=NotifierRegistry)
     # Signals that a server's observed state has changed.
     observed_state_changed: NotifierRegistry = field(default_factory=NotifierRegistry)
+
+    # Serves the EC2 metadata paths, if the EC2 service is running. It has at most one item.
+    ec2_metadata: list[Ec2Metadata] = field(default_factory=list)
 
     def context(self, project_id: str = "", user_id: str = "") -> RequestContext:
         """Return a request context in which background work acts as a user with the member role.

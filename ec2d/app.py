@@ -9,6 +9,7 @@ from functools import partial
 import sqlalchemy as sa
 
 from authd.identity_api import IdentityAPI, on_project_deleted
+from computed.service import Service as ComputeService
 from core.api.app import ApiConventions, Authenticate
 from core.api.call import ApiRequest, ApiResponse
 from core.api.route import OWN, Route
@@ -18,6 +19,7 @@ from core.service.context import ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
 from core.sql import rows
 from core.sql.database import Connection
+from ec2d.instance_metadata import InstanceMetadata
 from ec2d.mapping import records
 from ec2d.migrations import SCHEMA
 from ec2d.protocol.response import error_response
@@ -35,9 +37,11 @@ async def open_service(context: ServiceContext) -> Service:
     """Create the service's state when the API process starts."""
     on_project_deleted(context.database, delete_project_data)
     identity = context.require(IdentityAPI)
-    return context.create(
+    service = context.create(
         Service, POLICY, context.apps, identity.account_number_of, context.config.region
     )
+    InstanceMetadata(service, identity).register(context.require(ComputeService))
+    return service
 
 
 async def delete_project_data(db: Connection, project_id: str) -> None:

@@ -16,6 +16,7 @@ from core.errors import Forbidden, OverQuota, Refused
 from core.json_types import JsonObject
 from ec2d import client_tokens
 from ec2d.actions.base import Ec2Request
+from ec2d.actions.instance_profiles import may_pass_role
 from ec2d.actions.registry import ACTIONS
 from ec2d.mapping.cloud import Cloud
 from ec2d.protocol.model import load_model
@@ -124,8 +125,9 @@ async def _request_of(service: Service, call: ApiRequest, parameters: JsonObject
             raise error_of(status, response)
         return response
 
-    cloud = Cloud(send, service, identity.project_id, identity.user_id, service.region)
     account_number = await service.account_number_of(identity.project_id)
+    may_pass = partial(may_pass_role, call, account_number)
+    cloud = Cloud(send, service, identity.project_id, identity.user_id, service.region, may_pass)
     return Ec2Request(parameters, cloud, account_number, service, call)
 
 

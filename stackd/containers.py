@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Collection
 from typing import Any, Protocol, TypedDict
 from urllib.parse import quote, unquote, urlsplit
 
-from core.errors import Refused, Unavailable
+from core.errors import NotFound, Refused, Unavailable
 from core.http.client import Reply
 
 TEMPLATE_BYTES_MAX = 1 << 20
@@ -102,6 +102,17 @@ class Containers:
         reply = await self._send(stack, "PUT", target, document.encode(), None)
         if reply.status >= 300:
             raise Refused("Refused", _error_text(reply))
+
+    async def set_policy(self, stack: Owner, bucket: str, document: str) -> None:
+        """Set a bucket's policy, or delete it if `document` is empty.
+
+        Raises:
+            NotFound, Refused, Unavailable: The request failed.
+        """
+        method, target = "PUT" if document else "DELETE", f"/{path_of(bucket)}?policy"
+        reply = await self._send(stack, method, target, document.encode(), None)
+        if reply.status >= 300:
+            raise (NotFound if reply.status == 404 else Refused)("Refused", _error_text(reply))
 
     async def _send(
         self, stack: Owner, method: str, target: str, body: bytes, headers: dict[str, str] | None

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from apid.iam import entities, keys, policies, sts
+from apid.iam import entities, instance_profiles, keys, policies, sts
 from apid.iam.operation import Operation
 from apid.iam.request import IamRequest, Result, not_implemented
 from apid.iam.rules import CHANGE, POLICY, SHOW
@@ -63,7 +63,12 @@ class Service(NamedTuple):
 
 
 IAM = Service(
-    "iam", "2010-05-08", {**entities.operations(), **keys.operations(), **policies.operations()}
+    "iam",
+    "2010-05-08",
+    entities.operations()
+    | keys.operations()
+    | policies.operations()
+    | instance_profiles.OPERATIONS,
 )
 STS = Service("sts", "2011-06-15", sts.OPERATIONS)
 
@@ -163,7 +168,7 @@ async def run_for_stack(
     project_id: str,
     user_id: str,
     action: str,
-    parameters: Mapping[str, str],
+    parameters: Mapping[str, Any],
 ) -> Mapping[str, Any]:
     """Run an IAM action for a stack, on behalf of an administrator.
 
@@ -191,7 +196,7 @@ async def run_for_stack(
     try:
         async with identity_service.database.write() as db:
             account_number = await numbers.ensure_number(db, identity_service.env, project_id)
-            if action == "CreateUser":  # The account may have just received its number.
+            if action.startswith("Create"):  # The account may have just received its number.
                 await invalidate_permissions(db, project_id, identity_service.now_us())
             request = IamRequest(
                 identity_service, db, KeyReply("", identity), account_number, parameters, {}

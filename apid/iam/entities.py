@@ -19,7 +19,7 @@ from apid.iam.request import (
     render_tags,
 )
 from authd.accounts import members
-from authd.accounts.members import GROUP, ROLE, USER
+from authd.accounts.members import GROUP, PROFILE, ROLE, USER, noun_of
 from authd.identity import users
 from authd.tables.account import MemberRow, membership
 from core.errors import Refused
@@ -30,7 +30,8 @@ from core.sql.table import Partial
 from core.timestamps import format_seconds
 
 TABLE = members.TABLE
-NAME_PATTERNS = {USER: SHORT_NAME, GROUP: NAME, ROLE: SHORT_NAME}
+NAME_PATTERNS = {USER: SHORT_NAME, GROUP: NAME, ROLE: SHORT_NAME, PROFILE: NAME}
+ARN_TYPES = {PROFILE: "instance-profile"}
 DESCRIPTION_CHARS_MAX = 1000
 SESSION_S, SESSION_MAX_S = 3600, 43_200
 
@@ -41,18 +42,18 @@ async def get_entity(request: IamRequest, kind: str) -> MemberRow:
     Raises:
         Refused: The entity does not exist (NoSuchEntity).
     """
-    name = request.text(f"{kind.capitalize()}Name", NAME_PATTERNS[kind])
+    name = request.text(f"{noun_of(kind)}Name", NAME_PATTERNS[kind])
     return await members.get(request.db, request.project_id, kind, name)
 
 
 def render_entity(request: IamRequest, row: MemberRow, *, detailed: bool = False) -> JsonObject:
     """Render a user, group or role for a response. If `detailed` is true, include its tags."""
-    kind = row["kind"].capitalize()
+    kind = noun_of(row["kind"])
     rendered: JsonObject = {
         "Path": row["path"],
         f"{kind}Name": row["name"],
         f"{kind}Id": row["id"],
-        "Arn": arn(request.account_number, row["kind"], row),
+        "Arn": arn(request.account_number, ARN_TYPES.get(row["kind"], row["kind"]), row),
         "CreateDate": format_seconds(row["created_us"]),
     }
     if row["kind"] == ROLE:
@@ -67,7 +68,7 @@ async def create(request: IamRequest, kind: str) -> Result:
     row: members.NewMember = {
         "project_id": request.project_id,
         "kind": kind,
-        "name": request.text(f"{kind.capitalize()}Name", NAME_PATTERNS[kind]),
+        "name": request.text(f"{noun_of(kind)}Name", NAME_PATTERNS[kind]),
         "path": request.text("Path", PATH, "/"),
         "tags": merge_tags({}, request.tags()),
     }
@@ -76,7 +77,7 @@ async def create(request: IamRequest, kind: str) -> Result:
         row["description"] = request.long_text("Description", DESCRIPTION_CHARS_MAX)
         row["session_max_s"] = _session_max_s(request)
     entity = await members.create(request.db, request.identity_service, row)
-    return {kind.capitalize(): render_entity(request, entity, detailed=kind != GROUP)}
+    return {noun_of(kind): render_entity(request, entity, detailed=kind != GROUP)}
 
 
 def _session_max_s(request: IamRequest) -> int:
@@ -86,7 +87,7 @@ def _session_max_s(request: IamRequest) -> int:
 async def show(request: IamRequest, kind: str) -> Result:
     """Return the user, group or role that the request names, with its tags."""
     row = await get_entity(request, kind)
-    return {kind.capitalize(): render_entity(request, row, detailed=True)}
+    return {noun_of(kind): render_entity(request, row, detailed=True)}
 
 
 async def show_user(request: IamRequest) -> Result:
@@ -125,7 +126,7 @@ async def list_all(request: IamRequest, kind: str) -> Result:
         request.db, query, PageRequest([SortKey(TABLE.c.lookup)], page.size)
     )
     return {
-        f"{kind.capitalize()}s": [render_entity(request, row) for row in entity_page.rows],
+        f"{noun_of(kind)}s": [render_entity(request, row) for row in entity_page.rows],
         **pagination_elements(entity_page, lambda item: item["lookup"]),
     }
 
@@ -134,7 +135,7 @@ async def update(request: IamRequest, kind: str) -> Result:
     """Handle UpdateUser and UpdateGroup."""
     row = await get_entity(request, kind)
     changes: Partial[MemberRow] = {}
-    new_name = f"New{kind.capitalize()}Name"
+    new_name = f"New{noun_of(kind)}Name"
     if new_name in request.parameters:
         changes["name"] = request.text(new_name, NAME_PATTERNS[kind])
     if "NewPath" in request.parameters:
@@ -250,11 +251,10 @@ async def remove_user_from_group(request: IamRequest) -> Result:
 async def list_empty(request: IamRequest, element: str) -> Result:
     """Return an empty list for a feature that is not supported.
 
-    Clients call these list actions before they delete a user or role.
+    Clients call these list actions before they delete a user.
     """
-    for kind in (USER, ROLE):
-        if f"{kind.capitalize()}Name" in request.parameters:
-            await get_entity(request, kind)
+    if "UserName" in request.parameters:
+        await get_entity(request, USER)
     return {element: [], "IsTruncated": False}
 
 
@@ -281,7 +281,7 @@ def operations() -> dict[str, Operation]:
     }
     trust = ("AssumeRolePolicyDocument", "Description", "MaxSessionDuration")
     for kind in (USER, GROUP, ROLE):
-        noun = kind.capitalize()
+        noun = noun_of(kind)
         name = f"{noun}Name"
         extra_parameters = {USER: ("Tags",), GROUP: (), ROLE: ("Tags", *trust)}[kind]
         table[f"Create{noun}"] = write_operation(
@@ -298,7 +298,6 @@ def operations() -> dict[str, Operation]:
             table[f"List{noun}Tags"] = list_operation(partial(list_tags, kind=kind), name)
     for action, element, *parameters in (
         ("ListAccountAliases", "AccountAliases"),
-        ("ListInstanceProfilesForRole", "InstanceProfiles", "RoleName"),
         ("ListMFADevices", "MFADevices", "UserName"),
         ("ListSSHPublicKeys", "SSHPublicKeys", "UserName"),
         ("ListServiceSpecificCredentials", "ServiceSpecificCredentials", "UserName"),

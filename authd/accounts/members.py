@@ -1,4 +1,4 @@
-"""Storage of the IAM users, groups and roles of an account.
+"""Storage of the IAM users, groups, roles and instance profiles of an account.
 
 An IAM user is an identity user with no role and no password, so it can only sign requests. Deleting
 or disabling that identity user revokes its keys. Every permission change is published by
@@ -26,8 +26,8 @@ from core.sql.database import Connection
 from core.sql.table import Partial
 
 TABLE = member
-USER, GROUP, ROLE = "user", "group", "role"
-PER_ACCOUNT_MAX = {USER: 5000, GROUP: 300, ROLE: 1000}
+USER, GROUP, ROLE, PROFILE = "user", "group", "role", "profile"
+PER_ACCOUNT_MAX = {USER: 5000, GROUP: 300, ROLE: 1000, PROFILE: 1000}
 GROUPS_PER_USER_MAX = 10
 
 
@@ -60,8 +60,15 @@ def complete_row(new: NewMember, member_id: str, created_us: int) -> MemberRow:
     }
 
 
+def noun_of(kind: str) -> str:
+    """Return the name of an entity type in the IAM API's actions and parameters."""
+    return "InstanceProfile" if kind == PROFILE else kind.capitalize()
+
+
 def no_such_entity(kind: str, name: str) -> Refused:
     """Return the NoSuchEntity error for a missing entity."""
+    if kind == PROFILE:
+        return Refused("NoSuchEntity", f"Instance Profile {name} cannot be found.")
     return Refused("NoSuchEntity", f"The {kind} with name {name} cannot be found.")
 
 
@@ -92,7 +99,7 @@ async def create(db: Connection, service: Service, row: NewMember) -> MemberRow:
     await _check_name_unused(db, project_id, kind, name)
     of_kind = (TABLE.c.project_id == project_id, TABLE.c.kind == kind)
     if await rows.count(db, TABLE, *of_kind) >= PER_ACCOUNT_MAX[kind]:
-        message = f"Cannot exceed quota for {kind.capitalize()}sPerAccount: {PER_ACCOUNT_MAX[kind]}"
+        message = f"Cannot exceed quota for {noun_of(kind)}sPerAccount: {PER_ACCOUNT_MAX[kind]}"
         raise Refused("LimitExceeded", message)
     now_us = service.now_us()
     entity = complete_row(row, service.new_id(), now_us)
@@ -104,7 +111,7 @@ async def create(db: Connection, service: Service, row: NewMember) -> MemberRow:
 
 async def _check_name_unused(db: Connection, project_id: str, kind: str, name: str) -> None:
     if await rows.first_by(db, TABLE, project_id=project_id, kind=kind, lookup=name.lower()):
-        message = f"{kind.capitalize()} with name {name} already exists."
+        message = f"{noun_of(kind)} with name {name} already exists."
         raise Refused("EntityAlreadyExists", message)
 
 
@@ -155,7 +162,9 @@ async def delete(db: Connection, service: Service, row: MemberRow) -> None:
         (membership, membership.c.group_id, "remove users from the group"),
     ):
         if await rows.count(db, table, column == entity_id):
-            raise Refused("DeleteConflict", f"Cannot delete entity, must {remedy} first.")
+            is_profile_link = table is membership and row["kind"] in {ROLE, PROFILE}
+            step = "remove roles from instance profile" if is_profile_link else remedy
+            raise Refused("DeleteConflict", f"Cannot delete entity, must {step} first.")
     if row["kind"] == USER:
         await users.delete(db, await users.get(db, entity_id), service.now_us())
     await rows.delete(db, TABLE, TABLE.c.id == entity_id)
@@ -213,6 +222,12 @@ async def remove_from_group(
         message = f"The user with name {user['name']} is not in the group {group['name']}."
         raise Refused("NoSuchEntity", message)
     await invalidate_permissions(db, user["project_id"], service.now_us())
+
+
+async def role_of_profile(db: Connection, profile_id: str) -> MemberRow | None:
+    """Return the role in an instance profile, or None if the profile is empty or deleted."""
+    ids = sa.select(membership.c.user_id).where(membership.c.group_id == profile_id)
+    return await rows.fetch_one(db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
 
 
 def _membership_conditions(

@@ -4,6 +4,10 @@ The encrypted session token holds all state, so nothing is stored or purged.
 
 A session depends on the access key that requested it and ends with that key. It never outlives the
 session that requested it.
+
+A service's session depends on a grant instead. A grant is a text with which the service identifies
+one use of a role, such as an instance's profile. The session ends when the service's lookup in
+`Service.role_grants` no longer returns a role for it.
 """
 
 from __future__ import annotations
@@ -16,6 +20,7 @@ import msgspec
 
 from authd.service import Service
 from authd.vault import Vault
+from core.auth.identity import Identity
 from core.auth.identity_wire import KeyReply
 from core.errors import Corrupt
 
@@ -29,12 +34,13 @@ class Session(msgspec.Struct, array_like=True, frozen=True):
 
     Attributes:
         secret: The temporary secret key.
-        parent: The long-term access key on which the session depends.
+        parent: The long-term access key, or the grant, on which the session depends.
         ends_us: The first moment at which the session is no longer valid.
         role_id: The assumed role, or "" if no role was assumed.
         name: The role session name.
         policy: The session policy, which limits the role's permissions, or "" for no limit.
-        owner_id: The user of the key `parent`. Older releases neither write nor check this field.
+        owner_id: The user of the key `parent`, or the service principal of the grant. Older
+            releases neither write nor check this field.
     """
 
     secret: str
@@ -74,6 +80,14 @@ def issue_session(
     blob = msgspec.json.encode(session).decode()
     ciphertext = service.vault.encrypt(_vault_name(access), blob)
     return IssuedSession(access, base64.b64encode(ciphertext).decode(), session)
+
+
+def issue_service_session(
+    service: Service, principal: str, grant: str, role_id: str, name: str, seconds: int
+) -> IssuedSession:
+    """Create a role session named `name` for a service principal such as `ec2.amazonaws.com`."""
+    signer = KeyReply("", Identity(user_id=principal, access_key=grant))
+    return issue_session(service, signer, seconds, role_id=role_id, name=name)
 
 
 def decrypt_session(vault: Vault, access: str, token: str) -> Session | None:

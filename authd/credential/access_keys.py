@@ -105,13 +105,26 @@ async def get_key_holder(service: Service, access: str, token: str = "") -> KeyR
     if not token:
         return await _lookup_access_key(service, access)
     session = sessions.decrypt_session(service.vault, access, token)
-    parent = None if session is None else await _lookup_access_key(service, session.parent)
+    parent = None if session is None else await _lookup_parent(service, session)
     if session is None or parent is None or not _is_issued_by(session, parent):
         return None
     if session.role_id:
         return await _lookup_role_session(service, session, parent)
     ends_us = min(session.ends_us, parent.ends_us or session.ends_us)
     return msgspec.structs.replace(parent, secret=session.secret, ends_us=ends_us)
+
+
+async def _lookup_parent(service: Service, session: Session) -> KeyReply | None:
+    """Return the access key or the service's grant on which a session depends, if it is valid."""
+    role_of_grant = service.role_grants.get(session.owner_id)
+    if role_of_grant is None:
+        return await _lookup_access_key(service, session.parent)
+    async with service.database.read() as db:
+        role = await role_of_grant(db, session.parent) if session.role_id else None
+        identity = role and await _iam_identity(service, db, role, session.owner_id)
+    if not identity:
+        return None
+    return KeyReply("", msgspec.structs.replace(identity, user_id=session.owner_id))
 
 
 def _is_issued_by(session: Session, parent: KeyReply) -> bool:

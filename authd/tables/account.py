@@ -22,10 +22,10 @@ account = define_table("identity_account", metadata, AccountRow)
 
 
 class MemberRow(TypedDict):
-    """An IAM user, group or role."""
+    """An IAM user, group, role or instance profile."""
 
-    # `kind` is "user", "group" or "role". A user shares its ID with an identity user that has no
-    # other permissions.
+    # `kind` is "user", "group", "role" or "profile". A user shares its ID with an identity user
+    # that has no other permissions.
     id: Id
     user_id: Annotated[str | None, reference("identity_user.id", index=True)]
     project_id: Annotated[str, reference("identity_project.id")]
@@ -51,7 +51,7 @@ member = define_table(
 
 
 class MembershipRow(TypedDict):
-    """The membership of an IAM user in an IAM group."""
+    """The membership of an IAM user in an IAM group, or of a role in an instance profile."""
 
     group_id: Annotated[str, reference("identity_account_member.id", primary_key=True)]
     user_id: Annotated[str, reference("identity_account_member.id", primary_key=True, index=True)]

@@ -67,6 +67,8 @@ class HostAgentApi:
         for depth in range(METADATA_DEPTH_MAX):
             route_list.append(Route("GET", path, metadata_rule, self.metadata))
             path += f"/{{s{depth}}}"
+        session_route = "/metadata/{port_id}/latest/api/token"
+        route_list.append(Route("PUT", session_route, metadata_rule, self.metadata, audit="none"))
         credential_route = "/metadata/{port_id}/openstack/{version}/password"
         route_list.append(Route("GET", credential_route, metadata_rule, self.password))
         route_list.append(Route("POST", credential_route, metadata_rule, self.set_password, 200))
@@ -157,11 +159,14 @@ class HostAgentApi:
             for depth in range(METADATA_DEPTH_MAX)
             if f"s{depth}" in call.variables
         ]
+        inputs = MetadataInputs(row, disks, nics, addresses)
+        segments = [part for part in "/".join(segments).split("/") if part]
+        if self._service.ec2_metadata and segments[:1] != ["openstack"]:
+            response: ApiResponse = await self._service.ec2_metadata[0](call, segments, inputs)
+            return response
         seed = self._service.env.random_bytes(metadata.SEED_BYTES)
-        document = metadata.render_path(
-            "/".join(segments), MetadataInputs(row, disks, nics, addresses), seed
-        )
-        if document is None:
+        document = metadata.render_path("/".join(segments), inputs, seed)
+        if document is None or call.request.method == "PUT":
             raise Fault(404, "No metadata exists at this path.")
         content_type = (
             "application/json" if segments and segments[-1].endswith(".json") else "text/plain"

@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import collections
 import logging
+import socket
 from collections.abc import AsyncIterator, Callable
 from email.utils import formatdate
 from typing import Any
@@ -85,6 +86,10 @@ class _DateCache:
             cls.second = now
             cls.line = "Date: " + formatdate(usegmt=True)
         return cls.line
+
+
+# A key of `Request.context`: the IPv4 time to live of a response that closes its connection.
+HOP_LIMIT = "hop_limit"
 
 
 class HttpConnection(Connection):
@@ -425,6 +430,9 @@ class HttpConnection(Connection):
             return False
         body = response.body
         keep = request.keep_alive and not self._server.draining
+        if not keep and (hops := request.context.get(HOP_LIMIT)):
+            sock = self._transport.get_extra_info("socket")
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, hops)
         unread = request.body
         if (
             self._expects_continue is request

@@ -13,6 +13,7 @@ MODULES = (
     # Launch templates
     "launch_templates",
     # Instance profiles
+    "instance_profiles",
 )
 ACTIONS: dict[str, Action] = {
     name: action

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from authd.tables.account import MemberRow
 from core.service.base import BaseService
 
 COMPUTE = "/compute/v2.1"
@@ -36,6 +38,7 @@ class Cloud:
 
     Attributes:
         service: The source of the database, the time and new IDs.
+        may_pass_role: Returns True if the caller may give an IAM role to an instance.
     """
 
     request: Requester
@@ -43,6 +46,7 @@ class Cloud:
     project_id: str
     user_id: str
     region: str
+    may_pass_role: Callable[[MemberRow], Awaitable[bool]]
 
     async def get(self, target: str, key: str, *, version: str = "") -> Any:
         """Send a GET, and return the value of `key` in the response."""

@@ -14,7 +14,7 @@ import resource
 from functools import partial
 from pathlib import Path
 
-from core.installation import Installation
+from core.installation import Installation, host_of
 from core.observability.metric_catalog import Sample
 from core.observability.metrics import Metrics
 from core.real import RealEnv
@@ -60,13 +60,14 @@ async def serve(data: Path) -> None:
     from networkd.agent.host import Host
     from networkd.agent.loop import Loop
     from networkd.agent.metadata import MetadataProxy
+    from networkd.agent.s3_relay import S3Relay
     from networkd.agent.state_file import FILE, StateFile
 
     api = ServiceLink.to_api(env, installation)
     space = host_namespace(installation)
     closed_ports = settings.internal_port_ranges(installation, config)
     host_config = settings.build_host_config(config.network, config, space, closed_ports)
-    metadata = MetadataProxy(env, api)
+    metadata = MetadataProxy(env, api, S3Relay(host_of(config).strip("[]"), config.object_port))
     host = Host(env, space, metadata)
     state_file = StateFile(installation.data / FILE)
     refresh_config = partial(settings.with_current_name_servers, settings=config.network)

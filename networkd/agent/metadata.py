@@ -4,7 +4,8 @@ The caller is the port that owns the connection's source address in the network 
 Each interface has its own listener, which identifies the network and also carries the replies. The
 source address can be trusted because taps drop spoofed addresses (`networkd.plan.port_security`).
 
-No guest header is forwarded, and the request reaches the Compute API over this host's service link.
+Only the IMDSv2 headers are forwarded, and the request reaches the Compute API over this host's
+service link. Requests that are signed for S3 go to `networkd.agent.s3_relay` instead.
 A request is read completely before it takes a shared slot, so a slow guest delays only itself.
 """
 
@@ -21,9 +22,10 @@ from typing import NamedTuple
 from core.env import Env
 from core.errors import Refused, Unavailable
 from core.http.message import with_retry_after
-from core.http.server import HttpServer, Request, Response
+from core.http.server import HOP_LIMIT, HttpServer, Request, Response
 from core.rpc.service_client import ServiceLink
 from networkd.agent.netns import call_in_namespace
+from networkd.agent.s3_relay import S3Relay, is_for_s3
 from networkd.plan.plan import Listener
 
 log = logging.getLogger("ringstack.metadata")
@@ -40,6 +42,8 @@ CONCURRENT_MAX = 32
 CONCURRENT_PER_LINK_MAX = 8  # For all guests behind one interface.
 CONCURRENT_PER_PORT_MAX = 4  # For one guest.
 METHODS = frozenset({"GET", "HEAD", "POST", "PUT"})
+TTL_HEADER, HOP_LIMIT_HEADER = "x-aws-ec2-metadata-token-ttl-seconds", "x-hop-limit"
+FORWARDED_HEADERS = ("x-aws-ec2-metadata-token", TTL_HEADER)
 
 PortLookup = Callable[[str, str], str | None]
 
@@ -103,7 +107,8 @@ class MetadataProxy:
     The caller must set `owner`, which finds the port that has an address in a network.
     """
 
-    def __init__(self, env: Env, api: ServiceLink) -> None:
+    def __init__(self, env: Env, api: ServiceLink, s3: S3Relay | None = None) -> None:
+        self._s3 = s3
         self._env = env
         self._api = api
         self.owner: PortLookup = no_owner
@@ -149,6 +154,10 @@ class MetadataProxy:
         port_id = self.owner(network, request.peer)
         if port_id is None:
             return text_response(404, "no server on this network matches the source address")
+        if self._s3 is not None and is_for_s3(request):
+            return await self._s3.handle(port_id, request)
+        if request.method == "PUT" and b"x-forwarded-for" in request.headers:
+            return text_response(403, "a token cannot be requested through a proxy")
         if not is_safe_path(request.path):
             return text_response(404, "metadata not found")
         if request.method not in METHODS:
@@ -178,12 +187,22 @@ class MetadataProxy:
         # A signal to a stack, which carries its own secret in the path.
         if request.path.startswith(SIGNAL):
             path = f"/orchestration{request.path}"
-        reply = await self._api.call(method, path, body or None, timeout_s=TIMEOUT_S)
-        if reply.status in {401, 403} or reply.status >= 500:
+        headers = {name: value for name in FORWARDED_HEADERS if (value := request.header(name))}
+        reply = await self._api.call(
+            method, path, body or None, headers=headers, timeout_s=TIMEOUT_S
+        )
+        # Any other 401 or 403 rejects this agent, and not the guest.
+        is_for_guest = reply.headers.get("server") == "EC2ws"
+        if (reply.status in {401, 403} and not is_for_guest) or reply.status >= 500:
             raise Unavailable("Metadata", f"status {reply.status}")
         if reply.status == 404:
             return text_response(404, "metadata not found")
         content_type = reply.headers.get("content-type", "text/plain")
         if request.method == "HEAD":
             return Response(reply.status, [("Content-Type", content_type)], length=len(reply.body))
-        return Response(reply.status, [("Content-Type", content_type)], reply.body)
+        response = Response(reply.status, [("Content-Type", content_type)], reply.body)
+        if TTL_HEADER in reply.headers:
+            response.headers.append((TTL_HEADER, reply.headers[TTL_HEADER]))
+            request.context[HOP_LIMIT] = int(reply.headers[HOP_LIMIT_HEADER])
+            request.keep_alive = False
+        return response

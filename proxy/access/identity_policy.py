@@ -74,6 +74,21 @@ def evaluate(
     return IdentityPolicyResult(permitted=permitted, reads_tags=reads_tags)
 
 
+def trusts_service(trust_policy: Policy, service: str) -> bool:
+    """Return True if a trust policy lets a service, such as `ec2.amazonaws.com`, assume a role.
+
+    The policy must name the service. The principal `*` includes only accounts and their users.
+    """
+    if trust_policy.denying(Principal(service=service), ASSUME_ROLE, "*", {}) is not None:
+        return False
+    return any(
+        statement.allows
+        and service in statement.principals.services
+        and statement.covers(ASSUME_ROLE, "*", {})
+        for statement in trust_policy.statements
+    )
+
+
 def may_assume(
     principal: Principal, role: str, owner: str, trust_policy: Policy, context: Context
 ) -> bool:

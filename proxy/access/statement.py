@@ -24,7 +24,7 @@ class Principals(NamedTuple):
     accounts: frozenset[str] = frozenset()
     users: frozenset[tuple[str, str]] = frozenset()
     canonical_ids: frozenset[str] = frozenset()
-    services: frozenset[str] = frozenset()  # They only deliver to queues and topics.
+    services: frozenset[str] = frozenset()  # Such as `ec2.amazonaws.com`.
     federated: bool = False  # Federated principals, which never make requests here.
     roles: frozenset[tuple[str, str]] = frozenset()  # Same format as `users`.
 

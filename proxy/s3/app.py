@@ -94,6 +94,7 @@ CONDITION_HEADERS = (b"referer", b"user-agent")
 # Pages of all buckets share one origin. A page must not find the response to another page's signed
 # request in the browser cache.
 VARY_AUTHORIZATION = ("Vary", "Authorization")
+TOKEN_OPERATIONS = frozenset({("PUT", "notification"), ("PUT", "policy"), ("DELETE", "policy")})
 
 
 def _handlers() -> dict[str, Handler]:
@@ -306,10 +307,10 @@ class S3Api:
     async def _unsigned_caller(self, request: Request) -> Identity:
         """Return the identity of an unsigned request, which is usually anonymous.
 
-        Swift has no notification configuration, so stacks set it here with a Keystone token.
+        Swift has no notifications or bucket policies, so stacks set them with a Keystone token.
         """
         token = request.header("x-auth-token")
-        if token is None or (request.method, request.query) != ("PUT", "notification"):
+        if token is None or (request.method, request.query) not in TOKEN_OPERATIONS:
             del request.context[ACTOR]
             return ANONYMOUS_IDENTITY
         try:

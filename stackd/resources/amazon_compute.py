@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 from core.errors import Conflict, NotFound, Refused
 from stackd.db.stacks import FAILED
 from stackd.fault import TemplateFault
-from stackd.resources import instance_updates, volume
+from stackd.resources import amazon_roles, instance_updates, volume
 from stackd.resources.amazon import (
     TAGS,
     Translated,
@@ -119,6 +119,7 @@ class Instance(ResourceType):
             "list", description="a list of Key and Value pairs", change=REPLACE
         ),
         "Tags": TAGS,
+        **amazon_roles.INSTANCE_PROPERTIES,
         **not_implemented("DisableApiTermination", "KernelId", "Monitoring", "PlacementGroupName"),
         **not_implemented("RamDiskId", "Tenancy"),
     }
@@ -223,7 +224,7 @@ class Instance(ResourceType):
         request = {"server": server}
         if hints := values["NovaSchedulerHints"]:
             request["os:scheduler_hints"] = {hint["Key"]: hint["Value"] for hint in hints}
-        return await launch(context, request)
+        return await amazon_roles.configure_instance(context, await launch(context, request))
 
     async def _interface(
         self, context: ResourceContext, interface: Mapping[str, Any]
@@ -285,6 +286,7 @@ class Instance(ResourceType):
         if "UserData" in changed:
             user_data = _user_data(properties["UserData"] or "", context.row["metadata"])
             await context.request("PUT", path, {"server": {"user_data": user_data or None}})
+        await amazon_roles.update_instance(context, changed)
         if "Volumes" in changed:
             instance_updates.plan_volumes(context)
         if "Tags" in changed:

@@ -50,7 +50,7 @@ ADJUSTMENTS = {
 }
 LAUNCH_PROPERTIES = (
     *("BlockDeviceMappings", "ImageId", "InstanceType", "KeyName", "NovaSchedulerHints"),
-    "UserData",
+    *("IamInstanceProfile", "MetadataOptions", "UserData"),
 )
 # Properties that a group passes on to its members.
 TARGET_PROPERTIES = {
@@ -79,6 +79,8 @@ class LaunchConfiguration(ResourceType):
 
         A scaling group reads this resource's properties when it creates an instance.
         """
+        if context.properties["IamInstanceProfile"]:  # Any stack's group can use this resource.
+            await context.require_admin_rights()
         return str(context.row["id"])
 
 
@@ -153,7 +155,7 @@ class Member(Instance):
         )
         context.row = {**context.row, "metadata": configuration["metadata"]}
         launch = configuration["properties"]
-        instance_properties: dict[str, Any] = {name: launch[name] for name in LAUNCH_PROPERTIES}
+        instance_properties: dict[str, Any] = {name: launch.get(name) for name in LAUNCH_PROPERTIES}
         if values["SubnetIds"]:
             interface = {"SubnetId": _member_subnet(context)}
             for name, interface_key in (

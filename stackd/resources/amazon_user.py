@@ -1,6 +1,6 @@
 """`AWS::IAM::*` types: S3 users and their access keys, for administrators only.
 
-IAM policies cannot be set in a template. Every user who can read a stack can also read its access
+A template cannot give a user policies. Every user who can read a stack can also read its access
 keys, and would gain the permissions that a policy grants.
 """
 
@@ -23,12 +23,18 @@ from stackd.resources.base import (
 NAME_CHARS_MAX = 64
 
 
-async def _call_iam(context: ResourceContext, action: str, **parameters: str) -> Mapping[str, Any]:
+async def call_iam(context: ResourceContext, action: str, **parameters: Any) -> Mapping[str, Any]:
     """Call an IAM action. Raises NeedsAdmin, NotFound or Refused."""
     await context.require_admin_rights()
     return await context.service.iam(
         context.stack["project_id"], context.stack["user_id"], action, parameters
     )
+
+
+def generated_iam_name(context: ResourceContext) -> str:
+    """Return the name of an IAM entity for which the template gives none."""
+    name = context.generated_name().encode("ascii", "ignore").decode().replace(" ", "")
+    return name[-NAME_CHARS_MAX:]
 
 
 class IamResource(ResourceType):
@@ -59,29 +65,26 @@ class User(IamResource):
 
     async def create(self, context: ResourceContext) -> str:
         """Create a user without any permissions."""
-        generated_name = (
-            context.generated_name().encode("ascii", "ignore").decode().replace(" ", "")
-        )
-        name = context.properties["UserName"] or generated_name[-NAME_CHARS_MAX:]
-        await _call_iam(context, "CreateUser", UserName=name, Path=context.properties["Path"])
+        name = context.properties["UserName"] or generated_iam_name(context)
+        await call_iam(context, "CreateUser", UserName=name, Path=context.properties["Path"])
         return str(name)
 
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
-        return {"Path": (await _call_iam(context, "GetUser", UserName=context.id))["User"]["Path"]}
+        return {"Path": (await call_iam(context, "GetUser", UserName=context.id))["User"]["Path"]}
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Update the user's path."""
         del changed
-        await _call_iam(
+        await call_iam(
             context, "UpdateUser", UserName=context.id, NewPath=context.properties["Path"]
         )
 
     async def remove(self, context: ResourceContext) -> None:
         """Delete the user. This fails if keys or policies were added outside the stack."""
-        await _call_iam(context, "DeleteUser", UserName=context.id)
+        await call_iam(context, "DeleteUser", UserName=context.id)
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
-        return {"Arn": (await _call_iam(context, "GetUser", UserName=context.id))["User"]["Arn"]}
+        return {"Arn": (await call_iam(context, "GetUser", UserName=context.id))["User"]["Arn"]}
 
 
 class AccessKey(IamResource):
@@ -97,17 +100,17 @@ class AccessKey(IamResource):
     async def create(self, context: ResourceContext) -> str:
         """Create the key and store its secret, which IAM returns only once."""
         user = context.properties["UserName"]
-        access_key = (await _call_iam(context, "CreateAccessKey", UserName=user))["AccessKey"]
+        access_key = (await call_iam(context, "CreateAccessKey", UserName=user))["AccessKey"]
         context.data["key"] = access_key["SecretAccessKey"]
         await self._set_status(context, access_key["AccessKeyId"])
         return str(access_key["AccessKeyId"])
 
     async def _set_status(self, context: ResourceContext, key: str) -> None:
         parameters = {name: context.properties[name] for name in ("UserName", "Status")}
-        await _call_iam(context, "UpdateAccessKey", AccessKeyId=key, **parameters)
+        await call_iam(context, "UpdateAccessKey", AccessKeyId=key, **parameters)
 
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
-        response = await _call_iam(
+        response = await call_iam(
             context, "ListAccessKeys", UserName=context.properties["UserName"]
         )
         for key_metadata in response["AccessKeyMetadata"]:
@@ -121,7 +124,7 @@ class AccessKey(IamResource):
         await self._set_status(context, context.id)
 
     async def remove(self, context: ResourceContext) -> None:
-        await _call_iam(
+        await call_iam(
             context,
             "DeleteAccessKey",
             UserName=context.properties["UserName"],

@@ -172,7 +172,8 @@ class ResourceContext:
     def cloud(self) -> Cloud:
         """The stack's project, for the functions of `ec2d.mapping`."""
         owner = self.stack["project_id"], self.stack["user_id"]
-        return Cloud(self.request, self.service, *owner, self.service.region)
+        region = self.service.region
+        return Cloud(self.request, self.service, *owner, region, lambda _: self._has_admin_rights())
 
     async def get(self, target: str, key: str) -> Any:
         """Send a GET with `request`, and return the value of `key` in the response."""
