@@ -11,8 +11,8 @@ Event = Mapping[str, Any]
 
 CREATED_MAX = 3  # Number of created resources that a summary names.
 GENERATED_ID = re.compile(r"[0-9a-f]{32}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-# The API's prefix, its version, the caller's project and the name of an Identity extension.
-PATH_PREFIX = re.compile(r"/[^/]*(/v[0-9.]+)?(/[0-9a-f]{32}(?=/))?(/OS-[A-Z0-9-]+)?/?")
+# The API's prefix, its version, the caller's project and the name of an extension.
+PATH_PREFIX = re.compile(r"/[^/]*(/v[0-9.]+)?(/[0-9a-f]{32}(?=/))?(/OS-[A-Z0-9-]+|/lbaas)?/?")
 CONSOLE_LOGINS = {
     "/console/login": "log in to the console",
     "/console/enter": "log in to the console",
@@ -39,6 +39,9 @@ NOUNS = {
     "backups": "volume backup",
     "attachments": "volume attachment",
     "policies": "policy",
+    "loadbalancers": "load balancer",
+    "healthmonitors": "health monitor",
+    "l7policies": "L7 policy",
 }
 # Actions on one resource, by their name in the request body or at the end of the path.
 ACTIONS = {

@@ -46,6 +46,7 @@ SOURCES = {
         "/network", "networkd.tables.router.floatingip", name="floating_ip_address"
     ),
     "security group": Source("/network", "networkd.tables.security_group.security_group"),
+    "load balancer": Source("/load-balancer", "balancerd.tables.tree.loadbalancer"),
     "stack": Source("/orchestration", "stackd.tables.stack.stack"),
     "alarm": Source("/alarming", "meterd.tables.alarm.alarm"),
     "project": Source("/identity", "authd.tables.project.project", "id"),

@@ -18,6 +18,7 @@ SUMMARIES = {
     f"orchestration DELETE /orchestration/v1/{ID}/stacks/shop/{OTHER}": "Deleted stack shop",
     f"identity POST /identity/v3/users/{ID}/password": "Changed the password of user {ann}",
     f"identity PUT /identity/v3/groups/g/users/{ID}": "Added user {ann} to group g",
+    "load-balancer DELETE /load-balancer/v2/lbaas/loadbalancers/a": "Deleted load balancer a",
     "operate POST /operate/v1/ring/apply": "Applied the staged ring changes",
     "s3 PutBucketPolicy AUTH_a/photos": "Changed the policy of bucket photos",
     "swift PostContainer AUTH_a/photos": "Changed the settings of bucket photos",
