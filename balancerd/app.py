@@ -46,6 +46,7 @@ async def open_service(context: ServiceContext) -> Service:
     """Create the service's state when the API process starts."""
     service = context.create(Service, POLICY, context.require(PortAPI), context.require(SecretAPI))
     on_project_deleted(context.database, partial(delete_project_data, service))
+    context.provide(Service, service)
     return service
 
 

@@ -10,6 +10,7 @@ from core.http.message import Response
 from dashboard import overview
 from dashboard.pages import documentation, search
 from dashboard.pages.admin import activity, cloud_backups, nodes, requests, ring, why
+from dashboard.pages.balancer import balancers, certificates, listeners, pools
 from dashboard.pages.compute import (
     flavors,
     images,
@@ -166,6 +167,20 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("POST", "/security-groups/delete"): security_groups.delete,
     ("GET", "/security-group/{group}"): security_groups.group,
     ("POST", "/security-group/{group}/{action}"): security_groups.act,
+    ("GET", "/load-balancers"): balancers.balancers,
+    ("POST", "/load-balancers"): balancers.create_balancer,
+    ("GET", "/load-balancers/new"): balancers.new_balancer,
+    ("GET", "/load-balancer/{balancer}"): balancers.balancer,
+    ("GET", "/load-balancer/{balancer}/listener"): listeners.new_listener,
+    ("POST", "/load-balancer/{balancer}/listener"): listeners.create_listener,
+    ("POST", "/load-balancer/{balancer}/{action}"): balancers.act,
+    ("GET", "/listener/{listener}"): listeners.listener,
+    ("POST", "/listener/{listener}/{action}"): listeners.act,
+    ("GET", "/pool/{pool}"): pools.pool,
+    ("POST", "/pool/{pool}/{action}"): pools.act,
+    ("GET", "/certificates"): certificates.certificates,
+    ("POST", "/certificates"): certificates.upload,
+    ("POST", "/certificates/delete"): certificates.delete,
     ("GET", "/backups"): backups.backups,
     ("POST", "/backups"): backups.create_backup,
     ("POST", "/backups/delete"): backups.delete,

@@ -16,9 +16,11 @@ REQUIRED_SERVICES = {
     "block-storage": re.compile(r"(volume|backup)s?\b"),
     "image": re.compile(r"images?\b|servers/new|server/[^/]+/(image|rebuild)"),
     "network": re.compile(
-        r"(networks?|router|address(es)?|security-groups?)\b"
+        r"(networks?|router|address(es)?|security-groups?|load-balancers?)\b"
         r"|servers/new|server/[^/]+/(security-groups|floating-ip)"
     ),
+    "load-balancer": re.compile(r"(load-balancers?|listener|pool)\b"),
+    "key-manager": re.compile(r"certificates\b"),
     "orchestration": re.compile(r"stacks?\b"),
     "messaging": re.compile(r"(queues?|topics)\b"),
     "alarming": re.compile(r"alarms?\b"),

@@ -105,6 +105,11 @@ def _alarm(alarm: Resource) -> Result:
     return _linked("alarm", {**alarm, "id": alarm["alarm_id"]}, detail)
 
 
+def _balancer(balancer: Resource) -> Result:
+    status = _status(balancer["operating_status"])
+    return _linked("load-balancer", balancer, status, balancer["vip_address"])
+
+
 def _user(user: Resource) -> Result:
     return _linked("user", user, "" if user["enabled"] else "Disabled")
 
@@ -142,6 +147,13 @@ SOURCES = {
         f"{NETWORK}/security-groups?{IN_PROJECT}&fields=id&fields=name",
         "security_groups",
         _security_group,
+    ),
+    "load-balancers": Source(
+        "Load balancers",
+        "load-balancers",
+        f"/load-balancer/v2/lbaas/loadbalancers?{IN_PROJECT}",
+        "loadbalancers",
+        _balancer,
     ),
     "key-pairs": Source(
         "Key pairs", "key-pairs", f"{COMPUTE}/os-keypairs", "keypairs", _key_pair, ""

@@ -28,6 +28,9 @@ LIST_PATHS = {
     "port": "/network/v2.0/ports",
     "address": "/network/v2.0/floatingips",
     "guard": "/network/v2.0/security-groups",
+    "balancer": "/load-balancer/v2/lbaas/loadbalancers",
+    "listener": "/load-balancer/v2/lbaas/listeners",
+    "pool": "/load-balancer/v2/lbaas/pools",
     "server": "/compute/v2.1/servers/detail",
     "flavor": "/compute/v2.1/flavors",
     "stack": "/orchestration/v1/{own}/stacks",
@@ -42,6 +45,7 @@ LIST_PATHS = {
 TRANSITIONAL_STATUS = re.compile(
     r'"(status|stack_status)": "((?!pending)\w+ing|backing-up|restoring-backup'
     r'|queued|reserved|BUILD|REBOOT|\w+IN_PROGRESS)"|task_state": "'
+    r'|"provisioning_status": "PENDING'
 )
 
 

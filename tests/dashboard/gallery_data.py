@@ -10,6 +10,7 @@ from dashboard.pages.compute.stack_creation import EXAMPLE_TEXTS
 from tests.dashboard.cloud_resources import CloudResources
 from tests.dashboard.test_compute_pages import wait_for_text
 from tests.support.running_cloud import RunningCloud
+from tests.support.tls_certificates import self_signed
 
 REPORT = "reports/2026/quarterly-report-for-the-board.txt"
 TOOLS_TEMPLATE = {
@@ -97,6 +98,29 @@ def create_infrastructure(resources: CloudResources) -> None:
         )
 
 
+def create_load_balancer(resources: CloudResources) -> None:
+    """Create a load balancer with a floating IP and an L7 policy, and a certificate."""
+    certificate = self_signed("shop.example.org")
+    pem = {"chain": certificate.chain, "private_key": certificate.key}
+    resources.post("/console/certificates", name="shop.example.org", **pem)
+    [private] = (network for network in resources.all("network") if network["name"] == "private")
+    resources.post(
+        "/console/load-balancers",
+        name="shop",
+        subnet=private["subnets"][0],
+        protocol="HTTP",
+        server=resources.id_of("server", "web"),
+        check="TCP",
+        outside=resources.id_of("network", "public"),
+    )
+    resources.settle("balancer")
+    rule = {"type": "PATH", "compare_type": "STARTS_WITH", "value": "/admin"}
+    policy = {"listener_id": resources.id_of("listener", "http-80"), "action": "REJECT"}
+    body = {"l7policy": {**policy, "rules": [rule]}}
+    resources.api_request("POST", "/load-balancer/v2/lbaas/l7policies", body)
+    resources.settle("balancer")
+
+
 def create_identities(resources: CloudResources) -> None:
     """Create users, a group, a project, keys and an identity provider."""
     make, post, request = resources.make, resources.post, resources.api_request
@@ -127,5 +151,6 @@ def create_resources(cloud: RunningCloud) -> None:
     create_documents(resources)
     create_queues(resources)
     create_infrastructure(resources)
+    create_load_balancer(resources)
     create_identities(resources)
     cloud.command("backup", "create")

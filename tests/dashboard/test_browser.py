@@ -26,6 +26,7 @@ PAGE_PATHS = (
     *("stacks", "stacks/new", "stacks/new?example=web-server"),
     *("alarms", "alarms/new", "alarms/new?kind=volume", "alarms/new?kind=bucket"),
     *("images", "images/new", "backups", "networks/map", "addresses", "security-groups"),
+    *("load-balancers", "load-balancers/new", "certificates"),
     *("overview", "overview/metrics", "ring", "ring/change", "nodes", "why"),
     *("usage", "usage/projects", "activity", "cloud-backups", "queues", "topics"),
     *("people", "users", "projects", "providers", "limits", "account"),

@@ -54,6 +54,8 @@ def test_pages_make_few_api_calls(site: ConsoleHarness) -> None:
     call_counts["/overview"] -= len(failures.QUERIES)
     # The launch form concurrently queries the hosts and the options of its five lists.
     call_counts["/servers/new"] -= 1
+    # The load balancer form also has five lists, one of which needs two queries.
+    call_counts["/load-balancers/new"] -= 1
     assert {path for path, count in call_counts.items() if count > API_CALLS_MAX} == set()
 
 

@@ -169,6 +169,20 @@ def create_infrastructure(resources: CloudResources) -> str:
     return server
 
 
+def create_load_balancer(resources: CloudResources) -> None:
+    named: dict[str, Any] = {"name": SHORT_PAYLOAD}
+    member = {**named, "address": "10.7.0.99", "protocol_port": 80}
+    pool = {**named, "protocol": "HTTP", "lb_algorithm": "ROUND_ROBIN", "members": [member]}
+    rule = {"type": "PATH", "compare_type": "CONTAINS", "value": SHORT_PAYLOAD.replace(" ", "/")}
+    listener = {**named, "protocol": "HTTP", "protocol_port": 80, "default_pool": pool}
+    listener["l7policies"] = [{"action": "REJECT", "rules": [rule]}]
+    subnet = resources.id_of("subnet", LONG_PAYLOAD)
+    resources.make("balancer", "loadbalancer", vip_subnet_id=subnet, listeners=[listener], **named)
+    secret = {"payload": "AA==", "payload_content_encoding": "base64", **named}
+    secret["payload_content_type"] = "application/octet-stream"
+    resources.api_request("POST", "/key-manager/v1/secrets", secret)
+
+
 def create_queues(resources: CloudResources) -> None:
     resources.post("/console/queues", name="hostile", dead_letter_queue="/new")
     resources.post("/console/queue/hostile/send", body=LONG_PAYLOAD)
@@ -232,6 +246,7 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
     create_identities(resources)
     create_queues(resources)
     server = create_infrastructure(resources)
+    create_load_balancer(resources)
     wait_until(
         lambda: (
             LONG_PAYLOAD
@@ -297,5 +312,6 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
         "project",
         "provider",
         "keys",
+        *("load-balancer", "listener", "pool", "certificates"),
     }
     assert confirmations >= 20

@@ -11,6 +11,7 @@ from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.loop import Agent, CommandLog
 from computed.contract import Capacity, HostReport
 from computed.service import Service as ComputeService
+from tests.dashboard.balancer_resources import change, upload_certificate
 from tests.dashboard.cloud_resources import TRANSITIONAL_STATUS
 from tests.dashboard.console_client import LoadedPage
 from tests.dashboard.fields.samples import TEMPLATE, UPLOAD_NAME
@@ -43,6 +44,7 @@ class Resources:
         task = self._site.loop.create_task(agent.run_forever())
         try:
             self._create_servers(self._create_networks())
+            self._create_load_balancer()
             self._create_identities()
             self._create_stacks_and_alarms()
             spare = HostReport("", Capacity(16, 4096, 100, "QEMU", 7, "spare"))
@@ -165,6 +167,18 @@ class Resources:
         [volume] = self._api("GET", f"{api}/volumes?name=attached")["volumes"]
         self._post(f"/volume/{volume['id']}/attach", server=server)
         self._settle(f"{api}/volumes/detail")
+
+    def _create_load_balancer(self) -> None:
+        """Create a load balancer with an HTTPS listener, and a pool without a monitor."""
+        site, admin = self._site, self._admin
+        [subnet] = self._api("GET", f"{NETWORK}/subnets?cidr=10.0.1.0/24")["subnets"]
+        certificate = upload_certificate(admin, "shop.example.org")
+        fields = {
+            "subnet": subnet["id"],
+            "protocol": "TERMINATED_HTTPS",
+            "certificate": certificate,
+        }
+        change(site, admin, "/console/load-balancers", name="shop", **fields)
 
     def _create_identities(self) -> None:
         group = self._create(IDENTITY, "group", name="team")

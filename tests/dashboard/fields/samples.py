@@ -12,6 +12,7 @@ from typing import NamedTuple
 from dashboard.pages.compute.server_request import NEW_KEY
 from tests.dashboard.test_compute_pages import PUBLIC_KEY
 from tests.support.console_harness import PASSWORD
+from tests.support.tls_certificates import self_signed
 
 
 class Sample(NamedTuple):
@@ -90,6 +91,9 @@ MEMBER = {
     "kind": Sample(needs={"name": "team"}),
 }
 RENAME = {"new_name": TEXT}
+# The service refuses a certificate, unless the protocol is TERMINATED_HTTPS.
+LISTENER = {"port": Sample("8082", "8081"), "certificate": Sample(is_refused=True)}
+SERVER, OTHER_SERVER = self_signed("a.example.org"), self_signed("b.example.org")
 BUCKET = "/bucket/{bucket}"
 SAMPLES: dict[str, dict[str, Sample]] = {
     "GET /activity": {
@@ -203,6 +207,25 @@ SAMPLES: dict[str, dict[str, Sample]] = {
         "port": Sample("8081", "8080"),
         "source": Sample(replaces=("range",)),
         "range": Sample("192.0.2.0/24", "0.0.0.0/0"),
+    },
+    "POST /load-balancers": {
+        **LISTENER,
+        "name": NAME,
+        "member_port": Sample("8080", is_verified=True),  # The baseline selects no server.
+        "check_path": Sample("/health"),
+        "outside": Sample(is_refused=True),  # The default network may have no router.
+    },
+    "POST /load-balancer/{balancer}/listener": LISTENER,
+    "POST /load-balancer/{balancer}/pool": {"name": NAME},
+    "POST /pool/{pool}/member": {
+        "address": Sample("10.0.1.201", replaces=("server",)),
+        "member_port": Sample("8082", "8081"),
+    },
+    "POST /pool/{pool}/monitor": {"check_path": Sample("/health")},
+    "POST /certificates": {
+        "name": NAME,
+        "chain": Sample(OTHER_SERVER.chain, SERVER.chain),
+        "private_key": Sample(OTHER_SERVER.key, SERVER.key),
     },
     "POST /images": {
         "url": Sample("http://127.0.0.1:1/b/disk.raw", "http://127.0.0.1:1/a/disk.raw"),
