@@ -150,6 +150,10 @@ TARGETS = {
         "Heat's API suite and orchestration clients",
         "api/test_orchestration.py api/test_stack_programs.py api/test_stack_queues.py",
     ),
+    "guide-balancers": Target(
+        "The commands of the load balancer guide, with real guests",
+        "api/test_load_balancer_guide.py",
+    ),
     "console-browser": Target(
         "The console in Chromium: uploads, keyboard, accessibility",
         "dashboard/test_browser.py dashboard/test_other_browsers.py",
