@@ -216,9 +216,20 @@ class ServerAPI:
         await servers.start_action(db, service, context, row, start, columns, **params)
 
     async def resize(
-        self, db: Connection, context: RequestContext, server_id: str, flavor_id: str
+        self,
+        db: Connection,
+        context: RequestContext,
+        server_id: str,
+        flavor_id: str,
+        *,
+        start: bool = False,
     ) -> None:
-        """Resize a server. It then has the status VERIFY_RESIZE until confirmed or reverted."""
+        """Resize a server. It then has the status VERIFY_RESIZE until confirmed or reverted.
+
+        With `start`, the server is started instead, and the resize is confirmed.
+        """
+        for rule in ("servers:start", "servers:confirm_resize") if start else ():
+            await get_unlocked_server(db, self._caller(context), server_id, rule)
         row = await self._for_action(db, context, server_id, "servers:resize", "resize")
         servers.check_on_host(row)
         if flavor_id.rpartition("/")[2] == row["flavor_id"]:
@@ -233,7 +244,7 @@ class ServerAPI:
             raise invalid("Resizing down: an ephemeral disk cannot shrink.")
         increase = {"cores": new["vcpus"] - old["vcpus"], "ram": new["ram_mb"] - old["ram_mb"]}
         await QUOTA.check(db, row["project_id"], increase, row["user_id"])
-        await self._start_migration(db, context, row, new_flavor=new)
+        await self._start_migration(db, context, row, new_flavor=new, start=start)
 
     async def migrate(
         self, db: Connection, context: RequestContext, server_id: str, host: str = ""
@@ -278,6 +289,7 @@ class ServerAPI:
         *,
         new_flavor: EmbeddedFlavor | None = None,
         host: str = "",
+        start: bool = False,
     ) -> None:
         """Select a target host, claim resources on it and start a resize or cold migration.
 
@@ -301,6 +313,8 @@ class ServerAPI:
         await migration_records.add(db, service, context, row, migration_id, record)
         action = ActionStart(name, "server.resize", "resize_prep", MOVE_DEADLINE_S)
         params = JobParameters(flavor=flavor, host=target, migration_id=migration_id)
+        if start:
+            params["power_on"] = True
         await servers.start_action(db, service, context, row, action, {"progress": 0}, **params)
 
     async def confirm_resize(self, db: Connection, context: RequestContext, server_id: str) -> None:

@@ -34,6 +34,7 @@ class NetworkRequest(msgspec.Struct, frozen=True):
     port_id: str = ""
     fixed_ip: str = ""
     tag: str | None = None
+    delete_on_termination: bool = False  # Delete an existing port like one that compute created.
 
 
 class ServerRequest(msgspec.Struct, frozen=True):

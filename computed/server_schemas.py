@@ -106,6 +106,7 @@ class RequestedNetwork(TypedDict, total=False):
     port: Uuid | None
     fixed_ip: IpAddress
     tag: Tag
+    delete_on_termination: bool  # Only for internal callers.
 
 
 RequestedNetworks = list[RequestedNetwork] | Literal["auto", "none"]
@@ -323,7 +324,11 @@ def _networks_of(fields: CreateFields, version: Version) -> list[NetworkRequest]
         return [] if version >= (2, 37) else None
     return [
         NetworkRequest(
-            nic.get("uuid") or "", nic.get("port") or "", nic.get("fixed_ip", ""), nic.get("tag")
+            nic.get("uuid") or "",
+            nic.get("port") or "",
+            nic.get("fixed_ip", ""),
+            nic.get("tag"),
+            nic.get("delete_on_termination", False),
         )
         for nic in networks
     ]

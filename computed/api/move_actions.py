@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, Any, NotRequired, TypedDict
 
 from computed import states
 from computed.access import get_unlocked_server
-from computed.api.base import Resource
+from computed.api.base import Resource, check_internal
 from computed.create import request as create_request
 from computed.db import hosts, servers
 from computed.db.servers import ActionStart
@@ -35,6 +35,7 @@ class ResizeArguments(_DiskConfigField):
     """The arguments of `resize`."""
 
     flavorRef: Any  # noqa: N815
+    start: NotRequired[bool]  # Only for internal callers.
 
 
 @closed
@@ -89,8 +90,11 @@ class MoveActions(Resource):
 
     async def resize(self, call: ApiRequest) -> None:
         fields, server_id = call.body_as(ResizeArguments), call.variables["server_id"]
+        if "start" in fields:
+            check_internal(call, "start")
+        flavor_id, start = str(fields["flavorRef"]), fields.get("start", False)
         async with self._database.write() as db:
-            await self._server_api.resize(db, call, server_id, str(fields["flavorRef"]))
+            await self._server_api.resize(db, call, server_id, flavor_id, start=start)
             if disk_config := fields.get("OS-DCF:diskConfig"):
                 await servers.update(db, self._service, server_id, disk_config=disk_config)
 

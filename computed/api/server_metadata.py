@@ -18,6 +18,7 @@ from core.api.metadata import Edit, Items, MetadataHandlers, MetadataRules
 from core.api.route import Route
 from core.api.validation import closed, length, validate
 from core.json_types import JsonObject
+from core.rpc.service_server import CALLER
 from core.sql.database import Connection
 
 
@@ -47,7 +48,9 @@ class Metadata(Resource, MetadataHandlers):
             row = await get_unlocked_server(db, call)
             items = edit(row["metadata"])
             action = "delete" if call.route.method == "DELETE" else "update"
-            servers.check_state(row, f"{action}_server_metadata")
+            # EC2 stores tags here, and can tag an instance in any state.
+            if CALLER not in call.request.context:
+                servers.check_state(row, f"{action}_server_metadata")
             await QUOTA.check_amount(db, row["project_id"], "metadata_items", len(items))
             await servers.update(db, self._service, row["id"], metadata=items)
         return items

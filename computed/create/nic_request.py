@@ -69,7 +69,7 @@ async def resolve_nics(
     else:
         nic_rows = await _requested_nics(db, service, context, requested, project_id)
     group_ids: list[str] = []
-    new_port_rows = [row for row in nic_rows if row["owns_port"]]
+    new_port_rows = [row for row in nic_rows if not row["port_id"]]
     if new_port_rows and group_names != ["default"]:
         try:
             group_ids = await service.networks.group_ids(db, context, group_names)
@@ -77,7 +77,7 @@ async def resolve_nics(
             raise invalid(error.message) from None
     for position, row in enumerate(nic_rows):
         row["position"] = position
-        if row["owns_port"]:
+        if not row["port_id"]:
             creator_id = "" if is_admin(context) else context.identity.user_id
             row["requested"] = {**row["requested"], "group_ids": group_ids, "user_id": creator_id}
     return nic_rows
@@ -99,6 +99,7 @@ async def _requested_nics(
                 row = await port_row(db, service, context, entry.port_id, project_id)
             except NotFound as error:
                 raise invalid(error.message) from None
+            row["owns_port"] = entry.delete_on_termination
         elif entry.network_id:
             network = networks[entry.network_id]
             row = nic_row(service, network.id, network_name=network.name, mtu=network.mtu)

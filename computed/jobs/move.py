@@ -67,13 +67,17 @@ async def resize(service: Service, job_row: JobRow) -> Finish:
             await job.wait_until_absent()
         await _apply_flavor(job, row, params["flavor"], params["host"], params["migration_id"])
     await job.update(task_state="resize_finish")
-    await bring_up_on_host(job, params["host"], power_on=params["was"] == states.ACTIVE)
+    start = params.get("power_on", False)
+    await bring_up_on_host(job, params["host"], power_on=start or params["was"] == states.ACTIVE)
 
     async def finish(db: Connection) -> None:
-        await set_status(db, service, params["migration_id"], "finished")
-        await finish_action(
-            job, db, states.RESIZED, launched_us=service.now_us(), fault=None, progress=100
-        )
+        columns: Partial[ServerRow] = {"launched_us": service.now_us(), "fault": None}
+        if start:
+            await claims.release(db, service, params["migration_id"])
+            columns |= {"old_flavor": None, "old_host": None}
+        await set_status(db, service, params["migration_id"], "confirmed" if start else "finished")
+        columns["progress"] = 100
+        await finish_action(job, db, states.ACTIVE if start else states.RESIZED, **columns)
 
     return finish
 

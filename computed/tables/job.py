@@ -47,7 +47,7 @@ class JobParameters(TypedDict, total=False):
     flavor: EmbeddedFlavor  # resize
     host: str  # resize, revert, evacuate: the target host. build: the requested host, if any.
     migration_id: str  # resize, revert, evacuate, live_migrate
-    power_on: bool  # revert, evacuate
+    power_on: bool  # revert, evacuate. resize: also confirm the resize.
 
 
 JobRow = queue.JobRow[JobParameters]
