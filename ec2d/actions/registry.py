@@ -9,6 +9,7 @@ from ec2d.actions.base import Action
 MODULES = (
     "tags",
     # Compute and storage
+    *("images", "key_pairs", "volumes"),
     # Networking
     # Launch templates
     "launch_templates",

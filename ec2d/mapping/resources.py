@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from core.errors import NotFound
 from core.json_types import JsonObject
-from ec2d.mapping import ids, records
+from ec2d.mapping import ids, key_pairs, records
 from ec2d.mapping.cloud import COMPUTE, IMAGE, NETWORK, Cloud
 from ec2d.mapping.ids import Kind
 
@@ -24,6 +24,11 @@ async def fetch(cloud: Cloud, kind: Kind, resource_id: str) -> JsonObject:
         Refused: The ID is malformed.
         NotFound: The resource does not exist, or the caller cannot see it.
     """
+    if kind is ids.KEY_PAIR:
+        for key_pair in await key_pairs.list_key_pairs(cloud):
+            if kind.ec2_id(key_pair["id"]) == kind.normalize(resource_id):
+                return key_pair
+        raise kind.not_found(resource_id)
     uuid = await ids.resolve(cloud, kind, resource_id)
     if not kind.table:
         row = await records.get_row(cloud, kind, uuid)
@@ -40,6 +45,8 @@ async def fetch(cloud: Cloud, kind: Kind, resource_id: str) -> JsonObject:
 
 async def fetch_all(cloud: Cloud, kind: Kind) -> list[JsonObject]:
     """Return the resources of one type that the caller can see, in the form of `fetch`."""
+    if kind is ids.KEY_PAIR:
+        return await key_pairs.list_key_pairs(cloud)
     if not kind.table:
         return [
             {**row["data"], "id": row["id"], "created_us": row["created_us"]}

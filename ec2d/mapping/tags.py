@@ -23,6 +23,7 @@ TAGS_MAX = 50
 KEY_CHARS_MAX, VALUE_CHARS_MAX = 128, 256
 NATIVE_CHARS_MAX = 255
 METADATA_KEY = re.compile(r"[a-zA-Z0-9_:. -]+")
+VOLUME_STATE_KEYS = ("readonly", "attached_mode")  # Cinder adds these to the metadata.
 WITH_METADATA = (ids.INSTANCE, ids.EBS_VOLUME, ids.SNAPSHOT)
 WITH_TAG_LIST = (ids.VPC, ids.SUBNET, ids.INTERFACE, ids.ADDRESS, ids.SECURITY_GROUP)
 NAMED_BY_TAG = (*WITH_METADATA, ids.VPC, ids.SUBNET, ids.INTERFACE)
@@ -30,7 +31,8 @@ NAMED_BY_TAG = (*WITH_METADATA, ids.VPC, ids.SUBNET, ids.INTERFACE)
 
 def _stored_on(kind: Kind, resource: JsonObject) -> dict[str, str]:
     if kind in WITH_METADATA:
-        return dict(resource.get("metadata") or {})
+        hidden = VOLUME_STATE_KEYS if kind is ids.EBS_VOLUME else ()
+        return {k: v for k, v in (resource.get("metadata") or {}).items() if k not in hidden}
     if kind in WITH_TAG_LIST:
         return dict(tag.partition("=")[::2] for tag in resource.get("tags") or ())
     return {}
@@ -56,7 +58,7 @@ def _fits(kind: Kind, key: str, value: str) -> bool:
     if len(f"{key}={value}") > NATIVE_CHARS_MAX or not f"{key}{value}".isprintable():
         return False
     if kind in WITH_METADATA:
-        return METADATA_KEY.fullmatch(key) is not None
+        return METADATA_KEY.fullmatch(key) is not None and key not in VOLUME_STATE_KEYS
     return kind in WITH_TAG_LIST and "=" not in key
 
 

@@ -6,13 +6,13 @@ import base64
 import contextlib
 import itertools
 from collections.abc import Collection, Mapping, Sequence
-from operator import itemgetter
 from typing import Any, ClassVar
 
-from core.errors import Conflict, NotFound, Refused
+from core.errors import Conflict, NotFound
+from ec2d.mapping import block_devices, ids, instance_types, instances, resources
 from stackd.db.stacks import FAILED
 from stackd.fault import TemplateFault
-from stackd.resources import amazon_roles, instance_updates, volume
+from stackd.resources import amazon_roles, ec2_ids, instance_updates, volume
 from stackd.resources.amazon import (
     TAGS,
     Translated,
@@ -54,11 +54,7 @@ from stackd.template.value_checks import (
     check_scalar_list,
 )
 
-ROOT_DEVICES = frozenset({"/dev/sda1", "/dev/xvda", "/dev/vda", "/dev/sda", "xvda", "vda", "sda1"})
-MEMORY_MIB = {"nano": 512, "micro": 1024, "small": 2048, "medium": 4096, "large": 8192}
-XLARGE_MIB = 16384
-# AWS volume types that map to the default volume type.
-DEFAULT_VOLUME_TYPES = frozenset({"gp2", "gp3", "io1", "io2", "sc1", "st1", "standard"})
+DISK_KEYS = ("DeleteOnTermination", "Encrypted", "Iops", "SnapshotId", "VolumeSize", "VolumeType")
 INTERFACE_KEYS = (
     *("AssociatePublicIpAddress", "DeleteOnTermination", "Description", "DeviceIndex", "GroupSet"),
     *("NetworkInterfaceId", "PrivateIpAddress", "SubnetId"),
@@ -70,41 +66,12 @@ REQUIRED_KEYS = {
 }
 
 
-def matching_flavor(flavors: Sequence[Mapping[str, Any]], instance_type: str) -> str:
-    """Return the ID of the flavor for an instance type.
-
-    A flavor with that name or ID wins. Otherwise, the smallest flavor with at least the AWS type's
-    memory is used.
-
-    Raises:
-        Refused: No flavor matches.
-    """
-    for flavor in flavors:
-        if instance_type in {flavor["id"], flavor["name"]}:
-            return str(flavor["id"])
-    _, dot, size = instance_type.partition(".")
-    multiplier = size.removesuffix("xlarge")
-    memory_mib = MEMORY_MIB.get(size, 0) if dot else 0
-    if (
-        dot
-        and size.endswith("xlarge")
-        and (not multiplier or (multiplier.isascii() and multiplier.isdigit()))
-    ):
-        memory_mib = XLARGE_MIB * int(multiplier[:4] or 1)
-    large_enough = [flavor for flavor in flavors if memory_mib and flavor["ram"] >= memory_mib]
-    if not large_enough:
-        raise Refused(
-            "NoFlavor", f"there is no flavor {instance_type[:80]} and no equivalent flavor"
-        )
-    return str(min(large_enough, key=itemgetter("ram", "vcpus", "disk", "id"))["id"])
-
-
 class Instance(ResourceType):
     """AWS::EC2::Instance: a server, with ports and floating IPs that it owns."""
 
     properties: ClassVar = {
         "ImageId": Property(required=True, change=REPLACE, refers="image"),
-        "InstanceType": Property(default="m1.small", change=IN_PLACE),
+        "InstanceType": Property(default=instance_types.DEFAULT_TYPE, change=IN_PLACE),
         "KeyName": Property(change=REPLACE),
         "AvailabilityZone": Property(change=REPLACE),
         "SubnetId": Property(change=IN_PLACE),
@@ -195,13 +162,16 @@ class Instance(ResourceType):
 
     async def create(self, context: ResourceContext) -> str:
         """Create the server with its ports and, if requested, a floating IP."""
-        values = context.properties
-        flavors = await context.get(f"{BASE}/flavors/detail", "flavors")
-        image = await volume.resolve_image(context, values["ImageId"])
+        context = await ec2_ids.resolve(context)
+        values, cloud = context.properties, context.cloud
+        image = await resources.fetch(
+            cloud, ids.AMI, await volume.resolve_image(context, values["ImageId"])
+        )
+        flavor = await instance_types.flavor_of(cloud, values["InstanceType"])
         server: dict[str, Any] = {
             "name": tags_of(values).get("Name") or context.generated_name(),
-            "flavorRef": matching_flavor(flavors, values["InstanceType"]),
-            "imageRef": image,
+            "flavorRef": flavor["id"],
+            "imageRef": image["id"],
             "metadata": {name: str(value) for name, value in tags_of(values).items()},
         }
         server |= {"key_name": values["KeyName"]} if values["KeyName"] else {}
@@ -219,12 +189,17 @@ class Instance(ResourceType):
                 server["networks"] = [{"uuid": network}]
             if groups := values["SecurityGroupIds"] or values["SecurityGroups"]:
                 server["security_groups"] = [{"name": group_name} for group_name in groups]
-        if disks := _disks(values, image):
+        mappings, volumes = values["BlockDeviceMappings"] or (), values["Volumes"] or ()
+        for entry in mappings:
+            validate_map(entry.get("Ebs") or {}, DISK_KEYS, "BlockDeviceMappings")
+        if disks := await block_devices.nova_mappings(cloud, image, flavor, mappings, volumes):
             server["block_device_mapping_v2"] = disks
         request = {"server": server}
         if hints := values["NovaSchedulerHints"]:
             request["os:scheduler_hints"] = {hint["Key"]: hint["Value"] for hint in hints}
-        return await amazon_roles.configure_instance(context, await launch(context, request))
+        server_id = await launch(context, request)
+        await instances.record_type(cloud, server_id, values["InstanceType"], flavor)
+        return await amazon_roles.configure_instance(context, server_id)
 
     async def _interface(
         self, context: ResourceContext, interface: Mapping[str, Any]
@@ -271,6 +246,7 @@ class Instance(ResourceType):
 
         `check_create_complete` attaches and detaches interfaces and volumes.
         """
+        context = await ec2_ids.resolve(context)
         path, properties = f"{BASE}/servers/{context.id}", context.properties
         if context.row["status"] != FAILED:  # A failed update is resumed from its plan.
             context.data.pop("interfaces", None)
@@ -295,11 +271,11 @@ class Instance(ResourceType):
             if tags.get("Name"):
                 await context.request("PUT", path, {"server": {"name": tags["Name"]}})
         if "InstanceType" in changed:  # Last, because a resizing server rejects other changes.
-            flavors = await context.get(f"{BASE}/flavors/detail", "flavors")
-            flavor_id = matching_flavor(flavors, changed["InstanceType"])
-            if flavor_id != (await self._server.show(context))["flavor"]["id"]:
+            flavor = await instance_types.flavor_of(context.cloud, changed["InstanceType"])
+            await instances.record_type(context.cloud, context.id, changed["InstanceType"], flavor)
+            if flavor["id"] != (await self._server.show(context))["flavor"]["id"]:
                 await context.request(
-                    "POST", f"{path}/action", {"resize": {"flavorRef": flavor_id}}
+                    "POST", f"{path}/action", {"resize": {"flavorRef": flavor["id"]}}
                 )
 
     async def _plan_interfaces(self, context: ResourceContext) -> None:
@@ -335,8 +311,7 @@ class Instance(ResourceType):
 
     async def release_for_replacement(self, context: ResourceContext) -> bool:
         """Free the ports and fixed IPs that the replacement needs; return True when done."""
-        values = context.properties
-        interfaces = _interfaces(values)
+        interfaces = _interfaces((await ec2_ids.resolve(context)).properties)
         exclusive_ports = {interface.get("NetworkInterfaceId") for interface in interfaces} - {None}
         if any(interface.get("PrivateIpAddress") for interface in interfaces):
             exclusive_ports |= set(context.data["ports"])
@@ -453,49 +428,6 @@ async def _default_interfaces(context: ResourceContext) -> list[Mapping[str, Any
     return [{"SubnetId": network["subnets"][0], "GroupSet": groups}]
 
 
-def _disks(values: Mapping[str, Any], image: str) -> list[dict[str, Any]]:
-    """Return the block device mappings for the Compute API.
-
-    The list is empty if the instance has only the image's local root disk. Raises TemplateFault for
-    unsupported settings.
-    """
-    allowed_keys = (
-        "DeleteOnTermination",
-        "Encrypted",
-        "Iops",
-        "SnapshotId",
-        "VolumeSize",
-        "VolumeType",
-    )
-    root: dict[str, Any] = {"source_type": "image", "destination_type": "local", "uuid": image}
-    root |= {"boot_index": 0, "delete_on_termination": True}
-    others = []
-    for entry in values["BlockDeviceMappings"] or ():
-        disk = validate_map(entry.get("Ebs") or {}, allowed_keys, "BlockDeviceMappings")
-        keep = str(disk.get("DeleteOnTermination", True)).lower() == "false"
-        mapping: dict[str, Any] = {"destination_type": "volume", "delete_on_termination": not keep}
-        if disk.get("VolumeSize"):
-            mapping["volume_size"] = int(disk["VolumeSize"])
-        if disk.get("VolumeType") and disk["VolumeType"] not in DEFAULT_VOLUME_TYPES:
-            mapping["volume_type"] = disk["VolumeType"]
-        if entry.get("DeviceName") in ROOT_DEVICES:
-            if disk:
-                root = {"source_type": "image", "uuid": image, "boot_index": 0, **mapping}
-            continue
-        snapshot = disk.get("SnapshotId")
-        source = (
-            {"source_type": "snapshot", "uuid": snapshot} if snapshot else {"source_type": "blank"}
-        )
-        others.append(
-            {**source, **mapping, "boot_index": -1, "device_name": entry.get("DeviceName")}
-        )
-    for entry in values["Volumes"] or ():
-        mapping = {"source_type": "volume", "destination_type": "volume", "uuid": entry["VolumeId"]}
-        mapping |= {"boot_index": -1, "delete_on_termination": False}
-        others.append({**mapping, "device_name": entry.get("Device")})
-    return [root, *others] if others or root["destination_type"] == "volume" else []
-
-
 class Volume(Translated):
     """AWS::EC2::Volume: a block storage volume."""
 
@@ -523,10 +455,25 @@ class Volume(Translated):
         native_properties["metadata"] = {
             name: str(value) for name, value in tags_of(values).items()
         }
-        if values["VolumeType"] and values["VolumeType"] not in DEFAULT_VOLUME_TYPES:
-            native_properties["volume_type"] = values["VolumeType"]
+        native_properties |= block_devices.native_type(values["VolumeType"])
         name = name_and_tags(values).get("name")
         return native_properties | ({"name": name} if name else {})
+
+    def native_context(self, context: ResourceContext) -> ResourceContext:
+        return super().native_context(ec2_ids.with_uuids(context))
+
+    async def create(self, context: ResourceContext) -> str:
+        """Create the volume, and record its AWS volume type for the EC2 API."""
+        volume_id = await super().create(await ec2_ids.resolve(context))
+        created = await resources.fetch(context.cloud, ids.EBS_VOLUME, volume_id)
+        await block_devices.record_type(context.cloud, created, context.properties["VolumeType"])
+        return volume_id
+
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
+        await super().update(ec2_ids.with_uuids(context), changed)
+        if "VolumeType" in changed:
+            current = await resources.fetch(context.cloud, ids.EBS_VOLUME, context.id)
+            await block_devices.record_type(context.cloud, current, changed["VolumeType"])
 
     def map_attributes(
         self, context: ResourceContext, native_attributes: Mapping[str, Any]
@@ -549,6 +496,19 @@ class VolumeAttachment(Translated):
     def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
         native_properties = {"instance_uuid": values["InstanceId"], "volume_id": values["VolumeId"]}
         return native_properties | ({"mountpoint": values["Device"]} if values["Device"] else {})
+
+    def native_context(self, context: ResourceContext) -> ResourceContext:
+        return super().native_context(ec2_ids.with_uuids(context))
+
+    async def create(self, context: ResourceContext) -> str:
+        """Attach the volume under the requested device name."""
+        values = (await ec2_ids.resolve(context)).properties
+        # Raises Unavailable while another server is attaching or detaching.
+        await volume.is_multiattach(context, values["VolumeId"])
+        await block_devices.attach(
+            context.cloud, values["InstanceId"], values["VolumeId"], values["Device"]
+        )
+        return str(values["VolumeId"])
 
 
 class Ec2KeyPair(Translated):

@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 from core.errors import Conflict, NotFound
 from core.json_types import JsonObject
+from ec2d.mapping import block_devices
 from stackd.resources.amazon_network import external_network
 from stackd.resources.base import ResourceContext
 from stackd.resources.network import BASE as NETWORKS
@@ -86,11 +87,8 @@ async def sync_volumes(context: ResourceContext) -> bool:
             continue
         is_free = volume["status"] == "available" or volume["multiattach"]
         if is_free or context.service.now_us() > context.row["updated_us"] + HANDOVER_US:
-            body = {"volumeId": volume_id} | ({"device": device} if device else {})
             with contextlib.suppress(Conflict):  # The server is busy; the next pass retries.
-                await context.request(
-                    "POST", path, {"volumeAttachment": body}, version=MULTIATTACH_VERSION
-                )
+                await block_devices.attach(context.cloud, context.id, volume_id, device)
         return False
     return True
 

@@ -521,7 +521,7 @@ async def launch(context: ResourceContext, request: Mapping[str, Any]) -> str:
         any([await is_multiattach(context, volume_id) for volume_id in volumes])
         or isinstance(networks, str)
         or any("tag" in network for network in networks)
-        or any("volume_type" in disk for disk in disks)
+        or any(disk.keys() & {"volume_type", "tag"} for disk in disks)
     )
     if networks or needs_microversion:
         body["networks"] = networks or "auto"

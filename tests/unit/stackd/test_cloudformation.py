@@ -16,11 +16,10 @@ from botocore.credentials import Credentials
 
 from core.api.query_protocol import QueryFault, fields, nested
 from core.auth.identity import Identity
-from core.errors import Refused
 from core.http.server import Request
+from ec2d.mapping.instance_types import matching_flavor
 from stackd.cloudformation.api import CloudFormation
 from stackd.fault import TemplateFault
-from stackd.resources.amazon_compute import matching_flavor
 from stackd.template.definition import ResolvedTemplate, StackDefinition
 from stackd.template.hot import load_document
 from stackd.template.resolver import UNKNOWN
@@ -302,10 +301,9 @@ def test_aws_instance_types_map_to_flavors() -> None:
         for ram in (512, 2048, 4096, 65536)
     ]
     expected = {"f2048": "2048", "t2.micro": "2048", "m5.medium": "4096", "m5.4xlarge": "65536"}
-    assert {name: matching_flavor(flavors, name) for name in expected} == expected
+    assert {name: (matching_flavor(flavors, name) or {})["id"] for name in expected} == expected
     for name in ("t2.gigantic", "micro", "m5.²xlarge", "m5.99xlarge"):
-        with pytest.raises(Refused):
-            matching_flavor(flavors, name)
+        assert matching_flavor(flavors, name) is None
 
 
 def simple_template(value: str, **resources: Any) -> str:
