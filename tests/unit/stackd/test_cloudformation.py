@@ -414,6 +414,12 @@ def test_other_tenants_cannot_access_a_stack(site: OrchestrationHarness) -> None
         "GetTemplateSummary": {"StackName": stack_id},
         "ListChangeSets": {"StackName": stack_id},
         "ListStackResources": {"StackName": stack_id},
+        "SignalResource": {
+            "StackName": stack_id,
+            "LogicalResourceId": "One",
+            "UniqueId": "a",
+            "Status": "FAILURE",
+        },
         "UpdateStack": {"StackName": stack_id, "TemplateBody": simple_template("c")},
     }
     operations = CloudFormation(site.stackd).operations
@@ -432,7 +438,7 @@ def test_other_tenants_cannot_access_a_stack(site: OrchestrationHarness) -> None
     for caller, is_visible in (("demo", True), ("demo:reader", False)):
         assert (secret in str(site.aws("GetTemplate", who=caller, StackName="two"))) == is_visible
     for action, arguments in foreign.items():
-        if action.startswith(("Cancel", "Create", "Delete", "Execute", "Update")):
+        if action.startswith(("Cancel", "Create", "Delete", "Execute", "Signal", "Update")):
             rejected = site.aws(action, who="demo:reader", **arguments)
             assert rejected["Error"]["Code"] == "AccessDenied", action
 

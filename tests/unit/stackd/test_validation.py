@@ -71,7 +71,7 @@ def test_valid_but_uncreatable_resource_gives_a_warning(
 
 def test_ignoring_errors_still_validates_everything_else(site: OrchestrationHarness) -> None:
     """This covers other resources, unknown types and nested templates."""
-    secret = resource("OS::Barbican::Secret")
+    secret = resource("OS::Barbican::Order")
     for wrong, message in (
         (heat_test_resource(valeu=1), "mean value"),
         (resource("OS::Zaqar::Q"), "found"),
