@@ -52,8 +52,8 @@ def _document(fields: JsonObject) -> str:
 
 
 async def _record_of(db: Connection, row: ServerRow) -> JsonObject:
-    found = await rows.first_by(db, record_table, project_id=row["project_id"], id=row["id"])
-    return found["data"] if found else {}
+    stored = await rows.first_by(db, record_table, project_id=row["project_id"], id=row["id"])
+    return stored["data"] if stored else {}
 
 
 def _is_trusted(role: MemberRow) -> bool:
@@ -111,8 +111,8 @@ class InstanceMetadata:
             record = await _record_of(db, row) if row["deleted_us"] else {}
             if record.pop("association", None):
                 columns = record_table.c
-                own = columns.project_id == row["project_id"], columns.id == row["id"]
-                await rows.update_where(db, record_table, {"data": record}, *own)
+                conditions = columns.project_id == row["project_id"], columns.id == row["id"]
+                await rows.update_where(db, record_table, {"data": record}, *conditions)
                 await members.invalidate_permissions(db, row["project_id"], self._service.now_us())
 
     async def handle(

@@ -52,17 +52,19 @@ def _render(server_id: str, record: JsonObject, state: str = "associated") -> Js
     }
 
 
-async def _associations(request: Ec2Request, wanted: list[str]) -> list[tuple[str, JsonObject]]:
+async def _associations(
+    request: Ec2Request, requested_ids: list[str]
+) -> list[tuple[str, JsonObject]]:
     """Return the server ID and record of the associations with these IDs, or else of all."""
     by_id = {
         ASSOCIATION.ec2_id(record["association"]["Uuid"]): (server_id, record)
         for server_id, record in (await records.by_uuid(request.cloud, INSTANCE)).items()
         if "association" in record
     }
-    if missing := [each for each in wanted if each not in by_id]:
+    if missing := [each for each in requested_ids if each not in by_id]:
         text = f"An invalid association-id of '{missing[0][:80]}' was given."
         raise NotFound("InvalidAssociationID.NotFound", text)
-    return [by_id[each] for each in dict.fromkeys(wanted or by_id)]
+    return [by_id[each] for each in dict.fromkeys(requested_ids or by_id)]
 
 
 async def associate(request: Ec2Request) -> JsonObject:
@@ -93,9 +95,9 @@ async def disassociate(request: Ec2Request) -> JsonObject:
 
 async def describe(request: Ec2Request) -> JsonObject:
     """List the associations."""
-    found = await _associations(request, request.parameters.get("AssociationIds", []))
+    associations = await _associations(request, request.parameters.get("AssociationIds", []))
     filters = {"instance-id": "InstanceId", "state": "State"}
-    items = [_render(*each) for each in found]
+    items = [_render(*each) for each in associations]
     return request.describe(f"{RESULT}s", items, "AssociationId", filters)
 
 

@@ -93,12 +93,17 @@ class _ResponseBody:
         return self
 
     async def __anext__(self) -> bytes:
-        async with asyncio.timeout(PAUSE_S):
-            if self._is_chunked:
-                size = int(await self._reader.readuntil(b"\r\n"), 16)
-                chunk = (await self._reader.readexactly(size + 2))[:-2]
-            else:
-                chunk = await self._reader.read(READ_BYTES)
+        chunk = b""
+        try:
+            async with asyncio.timeout(PAUSE_S):
+                if self._is_chunked:
+                    size = int(await self._reader.readuntil(b"\r\n"), 16)
+                    chunk = (await self._reader.readexactly(size + 2))[:-2]
+                else:
+                    chunk = await self._reader.read(READ_BYTES)
+        finally:
+            if not chunk:
+                await self.aclose()
         if not chunk:
             raise StopAsyncIteration
         return chunk

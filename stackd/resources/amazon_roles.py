@@ -12,6 +12,7 @@ from typing import Any, ClassVar
 from authd.accounts.policies import BUILT_IN
 from core.errors import NotFound
 from ec2d.mapping import instance_settings
+from stackd.db.stacks import COMPLETE, CREATE
 from stackd.fault import TemplateFault
 from stackd.resources.amazon import TAGS, tags_of, with_account_number
 from stackd.resources.amazon_user import IamResource, call_iam, generated_iam_name
@@ -46,8 +47,8 @@ async def _profile(context: ResourceContext) -> dict[str, str] | None:
 
 
 def _options(context: ResourceContext) -> dict[str, Any]:
-    given = context.properties.get("MetadataOptions") or {}
-    return {name: given.get(name) or each[0] for name, each in instance_settings.OPTIONS.items()}
+    options = context.properties.get("MetadataOptions") or {}
+    return {name: options.get(name) or each[0] for name, each in instance_settings.OPTIONS.items()}
 
 
 async def configure_instance(context: ResourceContext, server_id: str) -> str:
@@ -178,10 +179,10 @@ class InstanceProfile(IamResource):
         response = await call_iam(context, "GetInstanceProfile", InstanceProfileName=name)
         return response["InstanceProfile"]
 
-    async def _set_roles(self, context: ResourceContext, name: str, wanted: list[Any]) -> None:
+    async def _set_roles(self, context: ResourceContext, name: str, new_roles: list[Any]) -> None:
         for action, roles in (
             ("RemoveRoleFrom", [r["RoleName"] for r in (await self._show(context, name))["Roles"]]),
-            ("AddRoleTo", wanted),
+            ("AddRoleTo", new_roles),
         ):
             for role in roles:
                 fields = {"InstanceProfileName": name, "RoleName": role}
@@ -260,8 +261,12 @@ class BucketPolicy(ResourceType):
         values = context.properties
         document = await with_account_number(context, values["PolicyDocument"])
         await context.service.containers.set_policy(context.stack, values["Bucket"], document)
-        context.data["is_applied"] = True
         return True
+
+    async def remove(self, context: ResourceContext) -> None:
+        """Record whether the policy was ever set."""
+        row = context.row
+        context.data.setdefault("is_applied", row["action"] != CREATE or row["status"] == COMPLETE)
 
     async def is_deleted(self, context: ResourceContext) -> bool:
         """Delete the policy, unless this resource never replaced the bucket's previous one."""

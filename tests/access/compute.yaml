@@ -2,6 +2,7 @@
 - POST /host/node/shutdown:
 - PUT /host/node/firmware/<server>:
 - POST /metadata/<port>/openstack/latest/password:
+- PUT /metadata/<port>/latest/api/token:
 - POST /v2.1/servers: {server: {name: x, imageRef: <image>, flavorRef: <flavor>, networks: [{uuid: <network>}]}}
 - PUT /v2.1/servers/<server>: {server: {name: y}}
 - DELETE /v2.1/servers/<server>:

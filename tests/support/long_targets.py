@@ -111,6 +111,10 @@ TARGETS = {
     "guests-ec2": Target(
         "Real guests: the EC2 API and CloudFormation", "api/test_stack_web_service.py"
     ),
+    "guests-profile": Target(
+        "Real guests: an SDK in Debian reaches S3 through an instance profile",
+        "system/test_instance_profile.py",
+    ),
     "guests-debian": Target(
         "Real guests: Debian with cloud-init and the metadata service",
         "system/test_cloud_image.py::*[metadata-service]",
