@@ -84,15 +84,16 @@ async def set_profile(cloud: Cloud, server_id: str, profile: JsonObject | None) 
         Refused: The profile does not exist.
         Forbidden: The caller may not pass the profile's role.
     """
-    association = None if profile is None else await _new_association(cloud, profile)
+    association = None if profile is None else await new_association(cloud, profile)
     if "association" in await records.get(cloud, INSTANCE, server_id):
         async with cloud.service.database.write() as db:
             await members.invalidate_permissions(db, cloud.project_id, cloud.service.now_us())
     return await records.update(cloud, INSTANCE, server_id, association=association)
 
 
-async def _new_association(cloud: Cloud, profile: JsonObject) -> JsonObject:
-    arn, name = profile.get("Arn", ""), profile.get("Name", "")
+async def new_association(cloud: Cloud, profile: JsonObject) -> JsonObject:
+    """Check that the caller may pass a profile, and return an association. See `set_profile`."""
+    arn, name = profile.get("Arn") or "", profile.get("Name") or ""
     if arn and name:
         text = "The parameter iamInstanceProfile.name may not be used with iamInstanceProfile.arn"
         raise Refused("InvalidParameterCombination", text)

@@ -14,7 +14,7 @@ from typing import Any
 
 from core.errors import NotFound, Refused
 from core.json_types import JsonObject
-from ec2d.mapping import records, resources, tags
+from ec2d.mapping import instance_settings, records, resources, tags
 from ec2d.mapping.cloud import Cloud
 from ec2d.mapping.ids import LAUNCH_TEMPLATE
 
@@ -107,6 +107,9 @@ async def add_version(
     if len(description) > DESCRIPTION_CHARS_MAX:
         text = f"VersionDescription is limited to {DESCRIPTION_CHARS_MAX} characters."
         raise Refused("InvalidParameterValue", text)
+    # An administrator's scaling group may launch this version, with the right to pass any role.
+    if any((profile := data.get("IamInstanceProfile") or {}).values()):
+        await instance_settings.new_association(cloud, profile)
     number = template["last"] + 1
     version = {"data": data, "description": description, "user_id": cloud.user_id}
     added = {str(number): version | {"created_us": cloud.service.now_us()}}

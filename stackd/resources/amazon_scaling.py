@@ -79,9 +79,14 @@ class LaunchConfiguration(ResourceType):
 
         A scaling group reads this resource's properties when it creates an instance.
         """
-        if context.properties["IamInstanceProfile"]:  # Any stack's group can use this resource.
-            await context.require_admin_rights()
+        await self.adopt(context)
         return str(context.row["id"])
+
+    async def adopt(self, context: ResourceContext) -> str:
+        """Require an administrator for a profile, because any stack's group can use this one."""
+        if context.properties.get("IamInstanceProfile"):
+            await context.require_admin_rights()
+        return context.id
 
 
 class Member(Instance):

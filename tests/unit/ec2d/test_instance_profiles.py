@@ -136,6 +136,8 @@ def test_keys_need_a_passed_role_a_trust_policy_and_a_private_network(
 ) -> None:
     site, request = guest.site, {"InstanceId": guest.id, "IamInstanceProfile": WEB}
     assert error_code(ec2.associate_iam_instance_profile, **request) == "UnauthorizedOperation"
+    template = {"LaunchTemplateName": "web", "LaunchTemplateData": {"IamInstanceProfile": WEB}}
+    assert error_code(ec2.create_launch_template, **template) == "UnauthorizedOperation"
     associate(guest)
     assert error_code(ec2.associate_iam_instance_profile, **request) == "IncorrectState"
     with pytest.raises(Refused, match="remove roles from instance profile"):
