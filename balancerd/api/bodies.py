@@ -83,11 +83,11 @@ class _Common(TypedDict, total=False):
     tags: Annotated[list[ShortText], length(0, 128)] | None
 
 
-class _Named(_Common, total=False):
+class _NameOption(_Common, total=False):
     name: ShortText | None
 
 
-class _Described(_Named, total=False):
+class _TextOptions(_NameOption, total=False):
     description: ShortText | None
 
 
@@ -120,7 +120,7 @@ class NewRule(_RuleOptions, _Owned):
 
 
 @closed
-class MemberUpdate(_Named, total=False):
+class MemberUpdate(_NameOption, total=False):
     """A change to a member."""
 
     weight: Annotated[Integer, between(0, 256)] | None
@@ -139,7 +139,7 @@ class NewMember(MemberUpdate, _Owned, total=False):
     request_sriov: Unsupported
 
 
-class _MonitorOptions(_Named, total=False):
+class _MonitorOptions(_NameOption, total=False):
     max_retries_down: Retries | None
     http_method: Method | None
     http_version: Annotated[float, between(1.0, 1.1)] | None
@@ -193,7 +193,7 @@ class Persistence(TypedDict, total=False):
 
 
 @closed
-class PoolUpdate(_Described, total=False):
+class PoolUpdate(_TextOptions, total=False):
     """A change to a pool."""
 
     lb_algorithm: Algorithm
@@ -224,7 +224,7 @@ class NewPool(NestedPool, total=False):
     listener_id: Uuid | None
 
 
-class _PolicyOptions(_Described, total=False):
+class _PolicyOptions(_TextOptions, total=False):
     position: Annotated[Integer, between(1, 2**31 - 1)] | None
     redirect_pool_id: Uuid | None
     redirect_url: Url | None
@@ -256,7 +256,7 @@ class NewPolicy(NestedPolicy):
 
 
 @closed
-class ListenerUpdate(_Described, total=False):
+class ListenerUpdate(_TextOptions, total=False):
     """A change to a listener."""
 
     connection_limit: Annotated[Integer, between(-1, 2**31 - 1)] | None
@@ -298,7 +298,7 @@ class NewListener(NestedListener):
 
 
 @closed
-class BalancerUpdate(_Described, total=False):
+class BalancerUpdate(_TextOptions, total=False):
     """A change to a load balancer."""
 
     vip_sg_ids: Annotated[list[Uuid], length(0, 20), UNIQUE] | None

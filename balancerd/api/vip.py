@@ -49,8 +49,10 @@ async def allocate_vip(
             "VIP port's subnet could not be determined. Please specify either a VIP "
             "subnet or address."
         )
-    owned = Binding(binding.device_id, OWNER, "")
-    await networks.bind_port(db, call.elevated(service.policy), port.id, owned)
+    elevated = call.elevated(service.policy)
+    await networks.bind_port(db, elevated, port.id, Binding(binding.device_id, OWNER, ""))
+    if balancer["owns_vip_port"] and port.group_ids:  # The default group would block all clients.
+        await networks.set_groups(db, elevated, port.id, [])
     balancer["vip_subnet_id"], balancer["vip_address"] = candidates[0]
     balancer |= {"vip_port_id": port.id, "vip_network_id": port.network_id}
 

@@ -154,6 +154,7 @@ TARGETS = {
         "Heat's API suite and orchestration clients",
         "api/test_orchestration.py api/test_stack_programs.py api/test_stack_queues.py",
     ),
+    "balancers": Target("Octavia's API suite and its client", "api/test_octavia.py"),
     "guide-balancers": Target(
         "The commands of the load balancer guide, with real guests",
         "api/test_load_balancer_guide.py",
