@@ -72,8 +72,12 @@ def test_loadbalancer_and_secret_commands(cloud: RunningCloud, tools: Path, tmp_
     run("subnet create --network web --subnet-range 10.9.0.0/24 web")
     for command in (
         "create --name lb --vip-subnet-id web --tag blue",
-        f"listener create --name https --protocol TERMINATED_HTTPS --protocol-port 443 --default-tls-container-ref {secret} lb",
-        "pool create --name pool --listener https --protocol HTTP --lb-algorithm ROUND_ROBIN --session-persistence type=HTTP_COOKIE",
+        (
+            "listener create --name https --protocol TERMINATED_HTTPS --protocol-port 443 "
+            f"--default-tls-container-ref {secret} lb"
+        ),
+        "pool create --name pool --listener https --protocol HTTP --lb-algorithm ROUND_ROBIN",
+        "pool set --session-persistence type=HTTP_COOKIE pool",
         "healthmonitor create --name check --type HTTP --delay 5 --timeout 2 --max-retries 2 pool",
         "member create --name one --address 10.9.0.50 --protocol-port 80 --subnet-id web pool",
         "l7policy create --name deny --action REJECT https",
