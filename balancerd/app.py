@@ -13,6 +13,8 @@ from balancerd.api.kinds import KINDS, QUOTA
 from balancerd.api.quotas import Quotas
 from balancerd.api.resources import Resources
 from balancerd.db.provisioning import PENDING_DELETE, begin_change
+from balancerd.hostsync.recovery import recover_forever
+from balancerd.hostsync.routes import Hosts
 from balancerd.migrations import SCHEMA
 from balancerd.rules import POLICY
 from balancerd.service import Service
@@ -23,6 +25,7 @@ from core.service.context import CatalogEntry, ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
 from core.sql import rows
 from core.sql.database import Connection
+from networkd.balancer_api import BalancerPortAPI
 from networkd.port_api import PortAPI
 from secretd.secret_api import SecretAPI
 
@@ -44,14 +47,15 @@ class BalancerApp(App):
 
 async def open_service(context: ServiceContext) -> Service:
     """Create the service's state when the API process starts."""
-    service = context.create(Service, POLICY, context.require(PortAPI), context.require(SecretAPI))
+    apis = context.require(PortAPI), context.require(SecretAPI), context.require(BalancerPortAPI)
+    service = context.create(Service, POLICY, *apis)
     on_project_deleted(context.database, partial(delete_project_data, service))
     context.provide(Service, service)
     return service
 
 
 async def delete_project_data(service: Service, db: Connection, project_id: str) -> None:
-    """Start the deletion of a project's load balancers, and delete its quota limits."""
+    """Delete a project's load balancers and its quota limits."""
     for balancer in await rows.filter_by(db, loadbalancer, project_id=project_id):
         await begin_change(db, service, balancer, PENDING_DELETE)
     await QUOTA.reset(db, project_id)
@@ -66,7 +70,7 @@ async def disable_blocker(db: Connection) -> str | None:
 def routes_of(service: Service) -> list[Route]:
     """Return all routes of the Load Balancer API."""
     resources = [route for kind in KINDS for route in Resources(service, kind).routes()]
-    return discovery_routes() + resources + Quotas(service).routes()
+    return discovery_routes() + resources + Quotas(service).routes() + Hosts(service).routes()
 
 
 API = ApiDefinition(
@@ -77,4 +81,6 @@ API = ApiDefinition(
     ApiConventions(error_response),
     app_class=BalancerApp,
 )
-DEFINITION = ServiceDefinition(open_service, [API], SCHEMA, disable_blocker=disable_blocker)
+DEFINITION = ServiceDefinition(
+    open_service, [API], SCHEMA, loops=[recover_forever], disable_blocker=disable_blocker
+)

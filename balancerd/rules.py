@@ -31,6 +31,7 @@ _OPERATIONS = {
 
 RULES = (
     Rule("context_is_admin", "role:admin"),
+    Rule("ringstack:load-balancer:host", "role:service"),
     Rule("load-balancer:admin", "rule:context_is_admin"),
     Rule("load-balancer:read", f"{ADMIN} or (role:reader and project_id:%(project_id)s)"),
     Rule("load-balancer:read-global", ADMIN),

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from core.notifier import NotifierRegistry
 from core.service.base import BaseService
+from networkd.balancer_api import BalancerPortAPI
 from networkd.port_api import PortAPI
 from secretd.secret_api import SecretAPI
 
@@ -15,3 +17,6 @@ class Service(BaseService):
 
     networks: PortAPI
     secrets: SecretAPI
+    ports: BalancerPortAPI
+    # Wakes a host's long poll, by host name.
+    host_changes: NotifierRegistry = field(default_factory=NotifierRegistry)

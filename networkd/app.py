@@ -24,6 +24,7 @@ from networkd.api.subnetpools import SubnetPools
 from networkd.api.subnets import Subnets
 from networkd.api.tags import Tags
 from networkd.api.topology import Topology
+from networkd.balancer_api import BalancerPortAPI
 from networkd.fault import error_response
 from networkd.hostsync.agent_scheduler import HOSTS
 from networkd.migrations import SCHEMA
@@ -61,9 +62,10 @@ def routes_of(service: Service) -> list[Route]:
 
 
 async def open_service(context: ServiceContext) -> Service:
-    """Create the Networking service and provide its `PortAPI`."""
+    """Create the Networking service and provide its in-process APIs."""
     service = context.create(Service, POLICY, callbacks=context.callbacks)
     context.provide(PortAPI, PortAPI(service))
+    context.provide(BalancerPortAPI, BalancerPortAPI(service))
     return service
 
 

@@ -15,6 +15,10 @@ TAP = "tap"
 SERVICE_OWNER_PREFIX = (
     "network:"  # Prefix of `device_owner` for ports that do not belong to guests.
 )
+# The `device_owner` of a load balancer's VIP port and of its ports in member subnets. Their
+# `device_id` is the prefix and the load balancer's ID.
+BALANCER_OWNER, BALANCER_MEMBER_OWNER, BALANCER_PREFIX = "Octavia", "Octavia:member", "lb-"
+BALANCER_OWNERS = (BALANCER_OWNER, BALANCER_MEMBER_OWNER)
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -61,6 +65,8 @@ class Subnet(msgspec.Struct, frozen=True):
     routes: tuple[Route, ...] = ()
     ipv6_ra_mode: str = ""  # slaac, dhcpv6-stateful, dhcpv6-stateless
     ipv6_address_mode: str = ""
+    # The other subnets behind this subnet's gateway. Set only for load balancers on this host.
+    routed_cidrs: tuple[str, ...] = ()
 
 
 class Port(msgspec.Struct, frozen=True):

@@ -34,8 +34,7 @@ from balancerd.db.provisioning import (
 from balancerd.service import Service
 from balancerd.tables.tree import certificate
 from core.api.context import RequestContext
-from core.api.fault import Fault, bad_request, conflict
-from core.errors import NotFound
+from core.api.fault import bad_request, conflict
 from core.sql import rows
 from core.sql.database import Connection
 from secretd.secret_api import TlsCertificate
@@ -244,12 +243,11 @@ class Editor:
         if kind is BALANCER and (row["vip_sg_ids"] or row["version"]) and "vip_sg_ids" in values:
             for listener in self.select(LISTENER):
                 checks.check_listener(listener, row)
-            try:
-                await self._service.networks.set_groups(
-                    self._db, self._call, row["vip_port_id"], row["vip_sg_ids"]
-                )
-            except NotFound as error:
-                raise Fault(400, error.message) from None
+            groups = await self._service.networks.group_names(
+                self._db, self._call, row["vip_sg_ids"]
+            )
+            if unknown := sorted(set(row["vip_sg_ids"]) - groups.keys()):
+                raise missing("Security group", unknown[0], 400)
         elif kind is LISTENER:
             checks.check_listener(row, self._balancer)
             if row["default_pool_id"]:

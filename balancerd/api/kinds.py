@@ -62,10 +62,10 @@ BALANCER = Kind(
     tables.loadbalancer,
     bodies.NewBalancer,
     bodies.BalancerUpdate,
-    defaults={"provider": "amphora", "vip_sg_ids": [], "version": 0, "applied_version": 0},
+    defaults={"provider": "amphora", "vip_sg_ids": [], "version": 0, "failovers": 0, "fault": ""},
     constants=dict.fromkeys(("flavor_id", "availability_zone", "vip_qos_policy_id"))
     | {"additional_vips": [], "vip_vnic_type": "normal"},
-    hidden=("owns_vip_port", "host", "version", "applied_version"),
+    hidden=("owns_vip_port", "host", "version", "failovers"),
 )
 LISTENER = Kind(
     "listener",

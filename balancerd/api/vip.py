@@ -12,7 +12,7 @@ from core.api.context import RequestContext
 from core.api.fault import Fault
 from core.errors import NotFound
 from core.sql.database import Connection
-from networkd.db.balancer_ports import OWNER
+from networkd.contract import BALANCER_OWNER
 from networkd.port_api import Binding, Port
 
 
@@ -49,10 +49,8 @@ async def allocate_vip(
             "VIP port's subnet could not be determined. Please specify either a VIP "
             "subnet or address."
         )
-    elevated = call.elevated(service.policy)
-    await networks.bind_port(db, elevated, port.id, Binding(binding.device_id, OWNER, ""))
-    if balancer["owns_vip_port"] and port.group_ids:  # The default group would block all clients.
-        await networks.set_groups(db, elevated, port.id, [])
+    owned = Binding(binding.device_id, BALANCER_OWNER, "")
+    await networks.bind_port(db, call.elevated(service.policy), port.id, owned)
     balancer["vip_subnet_id"], balancer["vip_address"] = candidates[0]
     balancer |= {"vip_port_id": port.id, "vip_network_id": port.network_id}
 

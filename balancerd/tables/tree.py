@@ -37,7 +37,8 @@ class LoadBalancerRow(ResourceRow):
         owns_vip_port: False if the client supplied the port, which then outlives the load balancer.
         host: The host that runs the load balancer, or None before placement.
         version: Increases with each change to the load balancer or to a resource below it.
-        applied_version: The last version that the host has reported.
+        failovers: The number of failover requests.
+        fault: The reason for the provisioning status `ERROR`, or "".
     """
 
     name: Name
@@ -51,7 +52,8 @@ class LoadBalancerRow(ResourceRow):
     owns_vip_port: bool
     host: Annotated[str, column(255, index=True)] | None
     version: int
-    applied_version: int
+    failovers: int
+    fault: Text
 
 
 class ListenerRow(ResourceRow):
@@ -174,7 +176,15 @@ class L7RuleRow(ResourceRow):
     invert: bool
 
 
+class HostRow(TypedDict):
+    """A host whose agent has reported. `problem` is empty if it can run load balancers."""
+
+    host: Annotated[Name, column(primary_key=True)]
+    problem: Text
+
+
 metadata = new_metadata()
+host = define_table("balancer_host", metadata, HostRow)
 loadbalancer = define_table("balancer_loadbalancer", metadata, LoadBalancerRow)
 pool = define_table("balancer_pool", metadata, PoolRow)
 listener = define_table(

@@ -25,7 +25,7 @@ from pathlib import Path
 
 import msgspec
 
-from apid.services import COMPUTE, SERVICES, runs_guests
+from apid.services import COMPUTE, SERVICES, disabled_services, runs_guests
 from cli.cloud import compute_prerequisites
 from cli.cloud.metrics_port import open_metrics_listener
 from cli.listener import listener_at, unix_listener_at
@@ -402,16 +402,18 @@ def _enabled(specs: list[DaemonSpec], without: tuple[str, ...]) -> list[DaemonSp
 def agent_specs(installation: Installation) -> list[DaemonSpec]:
     """Return the specs of the network and compute agents, in start order."""
     data = str(installation.data)
-    return [agent_spec("network", 2, data), agent_spec(COMPUTE, 3, data)]
+    has_balancers = "load-balancer" not in disabled_services(installation.config().without)
+    network = agent_spec("network", 2, data, "balancerd" if has_balancers else "")
+    return [network, agent_spec(COMPUTE, 3, data)]
 
 
-def agent_spec(name: str, order: int, data: str) -> DaemonSpec:
+def agent_spec(name: str, order: int, data: str, service: str = "") -> DaemonSpec:
     """Return the spec of the network or compute agent; `name` is "network" or "compute".
 
     Networks and guests keep running when the agent exits. The spec's cleanup command stops them
-    when the whole cloud stops.
+    when the whole cloud stops. `service` names a package whose entry points extend the agent.
     """
-    package = f"{name}d.agent"
+    package = f"{service}.agent" if service else f"{name}d.agent"
     cleanup = (f"{package}.cleanup", "--data", data)
     arguments = (f"{package}.main", "--data", data)
     return DaemonSpec(name, order, arguments, late=True, cleanup=cleanup, low_memory=True)

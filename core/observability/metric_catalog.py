@@ -265,6 +265,19 @@ NETWORK_FAULTS = _control_plane.gauge(
 NETWORK_STEPS = _control_plane.counter(
     "network_steps_total", "Changes that the network agent has applied to the kernel."
 )
+BALANCERS = _control_plane.gauge("balancers", "Load balancers on this host.")
+BALANCER_FAULTS = _control_plane.gauge(
+    "balancer_faults", "Load balancers whose HAProxy the agent failed to configure or to start."
+)
+BALANCER_RESTARTS = _control_plane.counter(
+    "balancer_restarts_total", "Restarts of HAProxy after it exited or lost its interface."
+)
+BALANCER_CONNECTIONS = _control_plane.gauge(
+    "balancer_connections", "Open client connections of this host's load balancers."
+)
+BALANCER_MEMBERS = _control_plane.gauge(
+    "balancer_members", "Monitored pool members, by status: online, draining or error.", "status"
+)
 METER_RECENT_POINTS = _control_plane.gauge(
     "meter_recent_points", "Telemetry points that meterd holds in memory and has not compacted."
 )

@@ -12,6 +12,7 @@ import argparse
 import asyncio
 import shutil
 import socket
+from collections.abc import Callable, Coroutine
 from pathlib import Path
 
 from core.env import Env
@@ -59,12 +60,12 @@ def machine_links(host: str) -> list[str]:
     return [name for _, name in socket.if_nameindex() if name.startswith(f"rs{cloud_suffix(host)}")]
 
 
-def main() -> None:
+def main(remove: Callable[[Env, str], Coroutine[None, None, list[str]]] = remove_all) -> None:
     """Parse arguments and clean up."""
     parser = argparse.ArgumentParser(prog="networkd.agent.cleanup")
     parser.add_argument("--data", type=Path, required=True)
     arguments = parser.parse_args()
-    failed = asyncio.run(remove_all(RealEnv(), netns.host_namespace(Installation(arguments.data))))
+    failed = asyncio.run(remove(RealEnv(), netns.host_namespace(Installation(arguments.data))))
     if failed:
         raise SystemExit("\n".join(failed))
 

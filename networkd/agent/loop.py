@@ -13,12 +13,15 @@ import ctypes
 import gc
 import logging
 from collections.abc import Callable
+from typing import NamedTuple
 
 import msgspec
 
 from core.env import Env
 from core.errors import NotFound, RingstackError
+from core.notifier import Notifier
 from core.observability.metric_catalog import NETWORK_FAULTS, NETWORK_STEPS, Sample
+from core.rpc.service_client import ServiceLink
 from networkd.agent.api_client import ApiClient
 from networkd.agent.claim_sender import ClaimSender
 from networkd.agent.host import Host
@@ -27,6 +30,7 @@ from networkd.agent.watch import LinkWatcher
 from networkd.contract import HostReport, HostState, Network, Router
 from networkd.plan.host_config import HostConfig
 from networkd.plan.metadata_ports import MetadataPorts
+from networkd.plan.plan import Plan
 from networkd.plan.state import plan
 
 log = logging.getLogger("ringstack.network")
@@ -44,6 +48,17 @@ def release_memory() -> None:
     """
     gc.collect()
     ctypes.CDLL(None).malloc_trim(0)
+
+
+class AgentContext(NamedTuple):
+    """The parts of the agent that an extension uses. It may export metrics in `samples`."""
+
+    env: Env
+    api: ServiceLink
+    host: str
+    host_space: str
+    loop: Loop
+    samples: list[Sample]
 
 
 class Loop:
@@ -71,6 +86,8 @@ class Loop:
         self.state: HostState | None = None
         self.metadata_ports = MetadataPorts(HostState("", ""))
         self.faults: dict[str, str] = {}
+        self.applied: Plan | None = None  # The plan of the last completed pass.
+        self.reconciled = Notifier()  # Woken after each such pass.
         self._report: HostReport | None = None
         self._logged_faults: dict[str, str] = {}
         self._planned_resources: dict[str, Network | Router] = {}  # As of the last plan.
@@ -170,6 +187,8 @@ class Loop:
             self._planned_links = frozenset(host_plan.spaces[host_plan.host_space].links)
             self.faults = await self._host.reconcile(host_plan, full=full)
             self.claims.follow(host_plan)
+            self.applied = host_plan
+            self.reconciled.wake()
             await self._watch.ensure()
         except RingstackError as error:
             self.faults = {self._host_config.host_space: error.message}

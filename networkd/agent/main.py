@@ -11,8 +11,10 @@ import argparse
 import asyncio
 import logging
 import resource
+from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from core.installation import Installation, host_of
 from core.observability.metric_catalog import Sample
@@ -24,12 +26,18 @@ from core.runtime.netns import host_namespace
 from networkd.agent import prerequisites, settings
 from networkd.agent.api_client import ApiClient
 
+if TYPE_CHECKING:
+    from networkd.agent.loop import AgentContext
+
+# A task of a higher service that runs in this process, forever.
+Extension = Callable[["AgentContext"], Coroutine[None, None, None]]
+
 log = logging.getLogger("ringstack.network")
 
 PREREQUISITE_POLL_S = 10.0
 
 
-async def serve(data: Path) -> None:
+async def serve(data: Path, *extensions: Extension) -> None:
     """Run the agent until it is signalled to stop.
 
     While prerequisites are missing, log them and check again periodically.
@@ -42,7 +50,8 @@ async def serve(data: Path) -> None:
     env = RealEnv()
     stop = asyncio.Event()
     samples: list[Sample] = []
-    metrics_port = await daemon.serve_metrics(Metrics(lambda: samples))
+    extension_samples: list[Sample] = []
+    metrics_port = await daemon.serve_metrics(Metrics(lambda: samples + extension_samples))
     missing = prerequisites.missing()
     daemon.report_ready({"metrics": metrics_port})
     stop_task = asyncio.create_task(daemon.wait_for_signal(stop))
@@ -58,7 +67,7 @@ async def serve(data: Path) -> None:
         log.warning("%s", problem)
     # Imported late, because the netlink library costs 0.1 s and 12 MB.
     from networkd.agent.host import Host
-    from networkd.agent.loop import Loop
+    from networkd.agent.loop import AgentContext, Loop
     from networkd.agent.metadata import MetadataProxy
     from networkd.agent.s3_relay import S3Relay
     from networkd.agent.state_file import FILE, StateFile
@@ -75,11 +84,13 @@ async def serve(data: Path) -> None:
         env, ApiClient(api, config.node), host, host_config, state_file, samples, refresh_config
     )
     metadata.owner = loop.owner
+    context = AgentContext(env, api, config.node, space, loop, extension_samples)
     coroutines = (
         loop.poll_forever(),
         loop.reconcile_forever(),
         loop.heartbeat_forever(),
         loop.claims.run_forever(),
+        *(extension(context) for extension in extensions),
     )
     tasks = [asyncio.create_task(coroutine) for coroutine in coroutines]
     await daemon.wait_for_stop_or_failure(stop_task, tasks)
@@ -89,12 +100,12 @@ async def serve(data: Path) -> None:
     api.close()
 
 
-def main() -> None:
+def main(*extensions: Extension) -> None:
     """Parse arguments and serve."""
     parser = argparse.ArgumentParser(prog="networkd.agent")
     parser.add_argument("--data", type=Path, required=True)
     arguments = parser.parse_args()
-    daemon.run(lambda: serve(arguments.data))
+    daemon.run(lambda: serve(arguments.data, *extensions))
 
 
 if __name__ == "__main__":

@@ -6,16 +6,15 @@ from core.api.context import RequestContext
 from core.auth.service_token import is_service
 from core.json_types import JsonObject
 from core.sql.database import Connection
+from networkd.contract import BALANCER_OWNER
 from networkd.db import ports
 from networkd.fault import in_use
 from networkd.tables.port import PortRow
 
-OWNER = "Octavia"  # The device owner of a VIP port, and the prefix for a balancer's other ports.
-
 
 def is_protected(context: RequestContext, device_owner: str) -> bool:
     """Return True if the device owner is a load balancer and the caller is not a service."""
-    return device_owner.startswith(OWNER) and not is_service(context.identity)
+    return device_owner.startswith(BALANCER_OWNER) and not is_service(context.identity)
 
 
 def check_owner(context: RequestContext, device_owner: str) -> None:

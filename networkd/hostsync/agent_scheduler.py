@@ -13,6 +13,7 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.database import Connection
+from networkd.contract import BALANCER_OWNERS
 from networkd.db import ports
 from networkd.db.ports import DHCP, PortRequest
 from networkd.fields import FixedIpRequest
@@ -62,6 +63,7 @@ async def hosts_with_guests(db: Connection, network_id: str, *among: str) -> set
             PORTS.c.network_id == network_id,
             _host_condition(PORTS.c.host, among),
             PORTS.c.device_owner.not_like("network:%"),
+            PORTS.c.device_owner.not_in(BALANCER_OWNERS),
         )
     )
     return set(await rows.fetch_values(db, statement))
@@ -151,6 +153,24 @@ async def _owner(db: Connection, network_id: str) -> str:
     return str((await db.execute(statement)).scalar_one())
 
 
+async def host_ranks(
+    db: Connection, service: Service, physicals: Sequence[str]
+) -> dict[str, tuple[bool, ...]]:
+    """Return the live hosts whose L3 agent is enabled, with their rank in `routing_hosts`."""
+    disabled = {
+        row["host"] for row in await rows.filter_by(db, AGENTS, kind=L3_AGENT, admin_state_up=False)
+    }
+    return {
+        row["host"]: (
+            not any(row["physical"].get(physical) for physical in physicals),
+            not row["physical"],
+            not row["physical"] and row["host"] != service.node,
+        )
+        for row in await rows.fetch_all(db, sa.select(HOSTS))
+        if is_alive(service, row) and row["host"] not in disabled
+    }
+
+
 async def routing_hosts(db: Connection, service: Service, router_id: str) -> list[str]:
     """Return the live, enabled hosts that can accept a router, in order of preference.
 
@@ -162,9 +182,6 @@ async def routing_hosts(db: Connection, service: Service, router_id: str) -> lis
 
     Within each class, hosts with fewer routers come first.
     """
-    disabled = {
-        row["host"] for row in await rows.filter_by(db, AGENTS, kind=L3_AGENT, admin_state_up=False)
-    }
     networks = network.network
     gateway_physicals = await rows.fetch_values(
         db,
@@ -172,15 +189,7 @@ async def routing_hosts(db: Connection, service: Service, router_id: str) -> lis
         .join(PORTS, PORTS.c.network_id == networks.c.id)
         .where(PORTS.c.device_id == router_id, PORTS.c.device_owner == ports.GATEWAY),
     )
-    rank_by_host = {
-        row["host"]: (
-            not any(row["physical"].get(physical) for physical in gateway_physicals),
-            not row["physical"],
-            not row["physical"] and row["host"] != service.node,
-        )
-        for row in await rows.fetch_all(db, sa.select(HOSTS))
-        if is_alive(service, row) and row["host"] not in disabled
-    }
+    rank_by_host = await host_ranks(db, service, gateway_physicals)
     statement = sa.select(ROUTERS.c.host, sa.func.count()).group_by(ROUTERS.c.host)
     counts = dict(await rows.fetch_tuples(db, statement))
     return sorted(rank_by_host, key=lambda name: (rank_by_host[name], counts.get(name, 0), name))
@@ -211,19 +220,23 @@ async def schedule_router(db: Connection, service: Service, router_id: str) -> N
         await assign_router(db, row, hosts[0])
 
 
-async def unhosted_routers(db: Connection, service: Service) -> list[RouterRow]:
-    """Return the routers that need scheduling because their host is unset or dead.
+async def surviving_hosts(db: Connection, service: Service) -> set[str]:
+    """Return the hosts that do not count as dead.
 
-    Routers without ports are omitted. No host counts as dead until some live host has been
-    reporting for `ALIVE_US`. Otherwise, after an API or database outage, all routers would move to
-    the first host that reports.
+    No host counts as dead until some live host has been reporting for `ALIVE_US`. Otherwise, after
+    an API or database outage, all routers would move to the first host that reports.
     """
     host_rows = await rows.fetch_all(db, sa.select(HOSTS))
     steady_since_us = service.now_us() - ALIVE_US
     has_steady_host = any(
         is_alive(service, row) and row["started_us"] < steady_since_us for row in host_rows
     )
-    live_hosts = {row["host"] for row in host_rows if is_alive(service, row) or not has_steady_host}
+    return {row["host"] for row in host_rows if is_alive(service, row) or not has_steady_host}
+
+
+async def unhosted_routers(db: Connection, service: Service) -> list[RouterRow]:
+    """Return the routers that have ports, and whose host is unset or dead."""
+    live_hosts = await surviving_hosts(db, service)
     has_port = sa.exists().where(PORTS.c.device_id == ROUTERS.c.id)
     statement = sa.select(ROUTERS).where(ROUTERS.c.host.not_in(live_hosts), has_port)
     return await rows.fetch_all(db, statement.order_by(ROUTERS.c.id))

@@ -70,6 +70,8 @@ class Rows(NamedTuple):
     known_ids: frozenset[str]  # Ports and routers that the host is known to have.
     # The ports in each host's latest report, by host.
     wired_ports: Mapping[str, Sequence[str]] = MappingProxyType({})
+    # The CIDRs behind each subnet's gateway, by subnet. Only load balancers need them.
+    routed_cidrs: Mapping[str, tuple[str, ...]] = MappingProxyType({})
 
 
 def compose(host: str, rows: Rows) -> HostState:
@@ -133,7 +135,7 @@ def _network(host: str, rows: Rows, row: NetworkRow, stale_ports: Iterable[Stale
         mtu=row["mtu"],
         external=row["external"],
         project_id=row["project_id"],
-        subnets=tuple(map(subnet_of, subnets)),
+        subnets=tuple(subnet_of(item, rows.routed_cidrs.get(item["id"], ())) for item in subnets),
         ports=tuple(_port(rows, port) for port in ports),
         peers=tuple(sorted(rows.tunnels[name] for name in peer_hosts if rows.tunnels.get(name))),
         dhcp_port=dhcp_port_ids[0] if dhcp_port_ids else "",
@@ -142,7 +144,7 @@ def _network(host: str, rows: Rows, row: NetworkRow, stale_ports: Iterable[Stale
     )
 
 
-def subnet_of(row: SubnetRow) -> Subnet:
+def subnet_of(row: SubnetRow, routed_cidrs: tuple[str, ...] = ()) -> Subnet:
     """Convert a subnet row to its contract type."""
     return Subnet(
         id=row["id"],
@@ -154,6 +156,7 @@ def subnet_of(row: SubnetRow) -> Subnet:
         routes=_routes(row["host_routes"]),
         ipv6_ra_mode=row["ipv6_ra_mode"] or "",
         ipv6_address_mode=row["ipv6_address_mode"] or "",
+        routed_cidrs=routed_cidrs,
     )
 
 

@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Table
-from networkd.contract import HostReport, HostState
+from networkd.contract import BALANCER_OWNERS, HostReport, HostState
 from networkd.db import networks as network_db
 from networkd.db import ports, security_groups
 from networkd.hostsync import agent_scheduler, sent_state
@@ -108,6 +108,12 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
     member_addresses = await _members(db, remote)
     for group_id in address_groups:
         member_addresses.setdefault(group_id, ())
+    balancer_networks = {
+        row["network_id"]
+        for row in all_ports.values()
+        if row["host"] == name and row["device_owner"] in BALANCER_OWNERS
+    }
+    routed_cidrs, gateway_routers = await _routed_cidrs(db, balancer_networks)
     known_ids = await sent_state.load_for_host(db, name)
     host_rows = await rows.fetch_all(db, sa.select(HOSTS))
     state = compose(
@@ -131,12 +137,43 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
             wired_ports={row["host"]: row["ports"] for row in host_rows},
             known_ids=known_ids,
             retaining_hosts=await sent_state.retaining_hosts(db),
+            routed_cidrs=routed_cidrs,
         ),
     )
     dependencies = frozenset(
-        {name, *network_ids, *routers, *local_groups, *remote, *address_group_ids}
+        {name, *network_ids, *routers, *gateway_routers, *local_groups, *remote, *address_group_ids}
     )
     return HostSnapshot(state, dependencies, await service.changes.last(db), known_ids)
+
+
+async def _routed_cidrs(
+    db: Connection, network_ids: set[str]
+) -> tuple[dict[str, tuple[str, ...]], set[str]]:
+    """Return the CIDRs behind the gateway of each subnet of some networks, and their routers' IDs.
+
+    Subnets of physical networks are omitted, because hosts may have addresses in them.
+    """
+    if not network_ids:
+        return {}, set()
+    subnets, addresses = network.subnet, ports.ADDRESSES
+    interfaces = (
+        sa.select(PORTS.c.device_id, subnets.c.id, subnets.c.cidr, subnets.c.ip_version)
+        .join(addresses, addresses.c.port_id == PORTS.c.id)
+        .join(subnets, subnets.c.id == addresses.c.subnet_id)
+        .where(PORTS.c.device_owner == ports.INTERFACE)
+    )
+    is_gateway = PORTS.c.network_id.in_(network_ids), addresses.c.address == subnets.c.gateway_ip
+    gateways = await rows.fetch_tuples(db, interfaces.where(*is_gateway))
+    router_ids = {gateway[0] for gateway in gateways}
+    virtual = sa.select(network.network.c.id).where(network.network.c.kind != "flat")
+    is_behind = PORTS.c.device_id.in_(router_ids), PORTS.c.network_id.in_(virtual)
+    behind = await rows.fetch_tuples(db, interfaces.where(*is_behind))
+    return {
+        subnet_id: tuple(
+            sorted({row[2] for row in behind if (row[0], row[3]) == (router_id, version)} - {cidr})
+        )
+        for router_id, subnet_id, cidr, version in gateways
+    }, router_ids
 
 
 async def _forwardings(db: Connection, floating: list[FloatingipRow]) -> list[RoutedForwarding]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from networkd.contract import SERVICE_OWNER_PREFIX, HostState
+from networkd.contract import BALANCER_OWNER, SERVICE_OWNER_PREFIX, HostState
 from networkd.plan import values
 
 
@@ -13,7 +13,7 @@ class MetadataPorts:
         self._ports: dict[tuple[str, str], str] = {}
         for network in state.networks:
             for port in network.ports:
-                if port.owner and not port.owner.startswith(SERVICE_OWNER_PREFIX):
+                if port.owner and not port.owner.startswith((SERVICE_OWNER_PREFIX, BALANCER_OWNER)):
                     for fixed_ip in port.addresses:
                         self._ports[network.id, fixed_ip.address] = port.id
 

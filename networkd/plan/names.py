@@ -70,6 +70,11 @@ def router_namespace(host_space: str, router_id: str) -> str:
     return f"{host_space}-r-{identifier(router_id)[:8]}"
 
 
+def balancer_namespace(host_space: str, balancer_id: str) -> str:
+    """Return the name of a load balancer's namespace."""
+    return f"{host_space}-b-{identifier(balancer_id)}"
+
+
 def symbol(identity: str) -> str:
     """Convert an ID for use in an nftables identifier."""
     return identifier(identity).replace("-", "_")

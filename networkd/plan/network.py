@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import ip_address, ip_network
 
-from networkd.contract import Network, Port, is_guest
+from networkd.contract import BALANCER_OWNERS, Network, Port, is_guest
 from networkd.plan import metadata_limits, names, values
 from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import BRIDGE, TAP, VETH, VXLAN, Link, Namespace, Path
@@ -53,10 +53,13 @@ def bridge(network: Network) -> Link:
 
 
 def tap(network: Network, port: Port) -> Link:
-    """Return the tap of a guest port, which is down if the port is."""
+    """Return the tap of a guest port, which is down if the port is.
+
+    For a load balancer's port, it is the bridge-side end of a veth pair.
+    """
     return Link(
         names.tap(port.id),
-        TAP,
+        VETH if port.owner in BALANCER_OWNERS else TAP,
         mtu(network),
         owner=port.id,
         master=names.bridge(network.id),

@@ -14,8 +14,18 @@ from typing import TypeVar
 
 import msgspec
 
-from networkd.contract import Group, HostState, Network, Port, Router, is_guest
+from networkd.contract import (
+    BALANCER_OWNERS,
+    BALANCER_PREFIX,
+    Group,
+    HostState,
+    Network,
+    Port,
+    Router,
+    is_guest,
+)
 from networkd.plan import (
+    balancer,
     conntrack_limits,
     dhcp,
     groups,
@@ -33,7 +43,6 @@ from networkd.plan import nat as nat_rules
 from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import (
     MACHINE,
-    TAP,
     VXLAN,
     Claim,
     Link,
@@ -158,6 +167,22 @@ class PlanBuilder:
         if port.up and net.up:
             self.ports[port.id] = (self.host, link.name)
 
+    def add_balancers(self) -> None:
+        """Plan the namespace of each load balancer that has ports on this host."""
+        ports_by_balancer = defaultdict(list)
+        for port in self.guests.values():
+            if port.owner in BALANCER_OWNERS:
+                ports_by_balancer[port.device_id.removeprefix(BALANCER_PREFIX)].append(port)
+        for balancer_id, ports in ports_by_balancer.items():
+            try:
+                space = balancer.namespace(balancer_id, ports, self.networks, self.host_config)
+            except INVALID_INPUT_ERRORS as error:
+                for port in ports:
+                    self.faults[port.id] = str(error)
+                    del self.links[names.tap(port.id)]
+            else:
+                self.spaces[space.name] = space
+
     def add_router(self, desired: Router) -> None:
         """Plan a router's namespace and ports. Bad values raise ValueError."""
         valid_router = msgspec.structs.replace(
@@ -227,8 +252,9 @@ class PlanBuilder:
         )
         mtus = {name: link.mtu for name, link in self.links.items() if link.kind == VXLAN}
         non_guest_links = defaultdict(list)
+        guest_links = set(map(names.tap, self.guests))
         for link in self.links.values():
-            if link.kind != TAP:
+            if link.name not in guest_links:
                 non_guest_links[link.master].append(link.name)
         return (
             port_security.table(
@@ -297,6 +323,7 @@ def plan(
         builder.add(
             builder.add_router, desired_router, previous if isinstance(previous, Router) else None
         )
+    builder.add_balancers()
     bridged = router_claims.bridged_routers(
         builder.translations.values(), builder.networks, host_config
     )

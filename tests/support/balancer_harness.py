@@ -9,15 +9,14 @@ from urllib.parse import urlsplit
 
 from authd.vault import Vault
 from balancerd import app, rules
-from balancerd.db import provisioning
+from balancerd.fakehost import FakeHost
 from balancerd.migrations import SCHEMA
 from balancerd.service import Service
-from balancerd.tables.tree import loadbalancer
 from core.auth.identity import Identity
 from core.auth.policy import Policy
 from core.http.server import Request
-from core.sql import rows
 from core.sql.schema_upgrade import migrate
+from networkd.balancer_api import BalancerPortAPI
 from networkd.port_api import PortAPI
 from secretd import app as secret_app
 from secretd.migrations import SCHEMA as SECRET_SCHEMA
@@ -31,7 +30,7 @@ ADDRESS = "http://cloud.test:5000"
 
 
 class BalancerHarness:
-    """The Load Balancer API without hosts. `settle` stands in for their reports."""
+    """The Load Balancer API with a fake host, which reports when `settle` is called."""
 
     def __init__(self, directory: Path, url: str = "") -> None:
         self.network = site = NetworkHarness(directory, url)
@@ -42,8 +41,16 @@ class BalancerHarness:
         secrets = SecretService(site.env, site.database, secret_policy, "", vault)
         policy = Policy(rules.RULES, directory / "load-balancer.yaml")
         self.service = Service(
-            site.env, site.database, policy, "", PortAPI(site.service), SecretAPI(secrets)
+            site.env,
+            site.database,
+            policy,
+            "",
+            PortAPI(site.service),
+            SecretAPI(secrets),
+            BalancerPortAPI(site.service),
         )
+        self.host = FakeHost(self.service)
+        self.settle()
 
         async def authenticate(request: Request) -> Identity:
             return site.identity(request.header("x-auth-token") or "")
@@ -70,14 +77,7 @@ class BalancerHarness:
 
     def settle(self) -> None:
         """End every pending change successfully."""
-
-        async def finish() -> None:
-            async with self.service.database.write() as db:
-                pending = provisioning.PENDING
-                for row in await rows.filter_in(db, loadbalancer, "provisioning_status", pending):
-                    await provisioning.finish_change(db, self.service, row)
-
-        self.network.run(finish())
+        self.network.run(self.host.settle())
 
     def change(self, method: str, path: str, body: Any = None, *, who: str = "demo") -> Item:
         """Send a request that must succeed, settle it, and return the resource in its response."""

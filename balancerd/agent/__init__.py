@@ -1,0 +1,1 @@
+"""The host side of load balancers, which runs inside the network agent."""

@@ -1,0 +1,239 @@
+"""The HAProxy processes of one load balancer.
+
+HAProxy is an independent daemon, so it keeps serving while the agent is down. A directory under
+`/run`, which only root can read, holds its files and the `Record` from which the next agent
+continues. HAProxy reads the files as root, and then enters an empty chroot and drops root.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import csv
+import os
+import pwd
+import shutil
+import signal
+import socket
+from pathlib import Path
+
+import msgspec
+
+from balancerd.contract import DRAINING, ERROR, ONLINE, Balancer, Counters
+from balancerd.haproxy_config import CHROOT, CONFIG, SERVER_STATE, SOCKET, USER, render
+from core.env import Env
+from core.errors import Unavailable
+from core.runtime import command
+from networkd.agent import netns
+from networkd.plan import names, values
+
+ROOT = Path("/run/ringstack")
+RECORD, PID = "record", "pid"
+MEMORY_MIB, THREADS_MAX = 1024, 4
+DRAINING_MAX = 16  # Old processes that may still serve connections after reloads.
+QUERY_TIMEOUT_S, STOP_POLL_S = 2.0, 0.01
+STATE_COLUMNS = 20  # Later columns of a server's state would override its monitor's address.
+COLUMNS = ("scur", "bin", "bout", "ereq", "stot")  # In the order of the fields of `Counters`.
+
+
+class Record(msgspec.Struct):
+    """The state of a load balancer that must survive a restart of the agent.
+
+    Attributes:
+        balancer: The last desired state that was applied.
+        attachment: The namespace's inode and the VIP interface's index, to which sockets are bound.
+        draining: The PIDs of the processes that reloads have replaced, oldest first.
+        counters: The latest statistics, by listener ID.
+        base: The part of `counters` that processes before `counted_pid` have counted.
+    """
+
+    balancer: Balancer | None = None
+    attachment: tuple[int, int] = (0, 0)
+    draining: list[int] = []
+    counters: dict[str, Counters] = {}
+    base: dict[str, Counters] = {}
+    counted_pid: int = 0
+
+
+def missing_prerequisite() -> str:
+    """Return the reason why this machine cannot run HAProxy, or ""."""
+    with contextlib.suppress(KeyError):
+        if shutil.which("haproxy", path=command.PATH) and pwd.getpwnam(USER):
+            return ""
+    return "HAProxy is not installed (Debian package haproxy)"
+
+
+def root_of(host_space: str) -> Path:
+    """Return the directory that has a subdirectory for each load balancer of a host."""
+    return ROOT / f"{host_space}-b"
+
+
+def adopt_all(env: Env, host_space: str) -> dict[str, HaProxy]:
+    """Return the load balancers that earlier agents have left, by ID."""
+    paths = root_of(host_space).glob("*")
+    return {path.name: HaProxy(env, host_space, path.name) for path in paths}
+
+
+class HaProxy:
+    """The processes and files of one load balancer."""
+
+    def __init__(self, env: Env, host_space: str, balancer_id: str) -> None:
+        self._env = env
+        self.space = names.balancer_namespace(host_space, balancer_id)
+        self._directory = root_of(host_space) / values.identifier(balancer_id)
+        self.record = Record()
+        with contextlib.suppress(FileNotFoundError):
+            self.record = msgspec.json.decode((self._directory / RECORD).read_bytes(), type=Record)
+        self.health: dict[str, str] = {}  # By member ID.
+
+    def _write(self, name: str, data: bytes) -> None:
+        temporary = self._directory / ".new"
+        temporary.touch(0o600)
+        temporary.write_bytes(data)
+        temporary.replace(self._directory / name)
+
+    def _save(self) -> None:
+        self._write(RECORD, msgspec.json.encode(self.record))
+
+    def _is_running(self, pid: int) -> bool:
+        with contextlib.suppress(OSError):
+            return bytes(self._directory / CONFIG) in Path(f"/proc/{pid}/cmdline").read_bytes()
+        return False
+
+    def _signal(self, pid: int, number: int) -> None:
+        if self._is_running(pid):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, number)
+
+    def pid(self) -> int:
+        """Return the PID of the process that accepts connections, or 0."""
+        with contextlib.suppress(FileNotFoundError, ValueError):
+            pid = int((self._directory / PID).read_text())
+            return pid if self._is_running(pid) else 0
+        return 0
+
+    async def _attachment(self, balancer: Balancer) -> tuple[int, int]:
+        def read() -> tuple[int, int]:
+            index = socket.if_nametoindex(names.namespace_veth(balancer.vip_port_id))
+            return netns.path_of(self.space).stat().st_ino, index
+
+        return await self._env.offload(lambda: netns.call_in_namespace(self.space, read))
+
+    async def has_failed(self) -> bool:
+        """Return True if HAProxy has exited, or if its namespace or interface was replaced."""
+        balancer = self.record.balancer
+        if balancer is None or not balancer.listeners:
+            return False
+        return not self.pid() or await self._attachment(balancer) != self.record.attachment
+
+    async def apply(self, balancer: Balancer) -> None:
+        """Start, reload or stop HAProxy. After a failure, a running process keeps serving.
+
+        Raises:
+            ValueError: A value cannot be rendered.
+            RingstackError: HAProxy did not start.
+            OSError: The namespace or a file is unavailable.
+        """
+        record, attachment = self.record, await self._attachment(balancer)
+        threads = min(len(os.sched_getaffinity(0)), THREADS_MAX)
+        files = render(balancer, str(self._directory), threads)
+        self._directory.parent.parent.mkdir(exist_ok=True, mode=0o755)
+        for directory in (self._directory.parent, self._directory, self._directory / CHROOT):
+            directory.mkdir(exist_ok=True, mode=0o700)
+        before = record.balancer
+        if before and (before.failovers, record.attachment) != (balancer.failovers, attachment):
+            await self._stop()
+        record.counters = {
+            key: record.counters.get(key, stored) for key, stored in balancer.counters.items()
+        }
+        is_current = before and files == render(before, str(self._directory), threads)
+        if not (is_current and self.pid()):
+            await self._replace_process(balancer, files)
+        record.balancer, record.attachment = balancer, attachment
+        self._save()
+
+    async def _replace_process(self, balancer: Balancer, files: dict[str, str]) -> None:
+        record, pid = self.record, self.pid()
+        state, handover = "1\n", list[str]()
+        if pid:
+            try:
+                state = _monitored_servers(await self._query("show servers state"), balancer)
+                await self.observe()
+                handover = ["-x", str(self._directory / SOCKET), "-sf", str(pid)]
+            except OSError:  # The process hangs, so it cannot hand over its sockets.
+                await self._stop()
+        record.draining = [*filter(self._is_running, dict.fromkeys([*record.draining, pid]))]
+        self._save()
+        for path in self._directory.glob("*.pem"):
+            path.unlink()
+        if balancer.listeners:
+            for name, text in (files | {SERVER_STATE: state}).items():
+                self._write(name, text.encode())
+            options = ["-f", str(self._directory / CONFIG), "-p", str(self._directory / PID)]
+            options += ["-D", "-m", str(MEMORY_MIB), *handover]
+            result = await command.run(*netns.command_in_namespace(self.space, "haproxy", *options))
+            if result.status:
+                alerts = [line for line in result.errors.splitlines() if "[ALERT]" in line]
+                reason = " ".join(line.partition(" : ")[2] for line in alerts) or result.errors
+                raise Unavailable("HaProxy", reason.replace(f"{self._directory}/", ""))
+        else:
+            self._signal(pid, signal.SIGUSR1)  # Existing connections continue.
+            (self._directory / PID).unlink(missing_ok=True)
+        for oldest in record.draining[:-DRAINING_MAX]:
+            self._signal(oldest, signal.SIGTERM)
+
+    async def _query(self, text: str) -> str:
+        async with asyncio.timeout(QUERY_TIMEOUT_S):
+            reader, writer = await asyncio.open_unix_connection(self._directory / SOCKET)
+            with contextlib.closing(writer):
+                writer.write(f"{text}\n".encode())
+                return (await reader.read()).decode()
+
+    async def observe(self) -> None:
+        """Update `health` and the statistics. Raise OSError if HAProxy does not answer."""
+        record, pid = self.record, self.pid()
+        lines = (await self._query("show stat -1 5 -1")).splitlines() if pid else []
+        before = record.counters
+        if pid != record.counted_pid:
+            record.base, record.counted_pid = before, pid
+        record.counters = {
+            key: msgspec.structs.replace(counters, active_connections=0)
+            for key, counters in before.items()
+        }
+        self.health = {}
+        for row in csv.DictReader(lines):
+            proxy, server, status = row["# pxname"], row["svname"], row["status"]
+            if server == "FRONTEND":
+                _, *base = msgspec.structs.astuple(record.base.get(proxy, Counters()))
+                counted = (int(row[name] or 0) for name in COLUMNS)
+                record.counters[proxy] = Counters(*map(sum, zip(counted, [0, *base], strict=True)))
+            elif status.startswith("DOWN"):
+                self.health[server] = ERROR
+            elif row["check_status"] and row["check_status"].removeprefix("* ") != "INI":
+                self.health.setdefault(server, DRAINING if row["weight"] == "0" else ONLINE)
+        if record.counters != before:
+            self._save()
+
+    async def _stop(self) -> None:
+        pids = [*self.record.draining, self.pid()]
+        while pids := list(filter(self._is_running, pids)):
+            for pid in pids:
+                self._signal(pid, signal.SIGKILL)
+            await asyncio.sleep(STOP_POLL_S)
+
+    async def remove(self) -> None:
+        """Stop all processes and delete the files."""
+        await self._stop()
+        if self._directory.exists():
+            shutil.rmtree(self._directory)
+
+
+def _monitored_servers(state: str, balancer: Balancer) -> str:
+    """Return the lines of `show servers state` for the pools that still have a monitor.
+
+    Without a monitor, a member that was down would never come up again.
+    """
+    monitored = {pool.id for pool in balancer.pools if pool.monitor}
+    servers = (line.split()[:STATE_COLUMNS] for line in state.splitlines())
+    kept = (row for row in servers if len(row) > 1 and row[1].partition(":")[0] in monitored)
+    return "1\n" + "".join(" ".join(row) + "\n" for row in kept)

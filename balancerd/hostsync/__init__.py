@@ -1,0 +1,1 @@
+"""The API side of the exchange with hosts: desired state, reports and recovery."""
