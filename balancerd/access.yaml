@@ -30,6 +30,7 @@ resources:
     body: &rule {rule: {type: PATH, compare_type: EQUAL_TO, value: /x}}
 rows:
   load-balancer:
+    - POST /host/node: {}
     - POST /v2/lbaas/loadbalancers: {loadbalancer: {vip_subnet_id: <subnet>, project_id: <project>}}
     - PUT /v2/lbaas/loadbalancers/<balancer>: {loadbalancer: {name: x}}
     - PUT /v2/lbaas/loadbalancers/<balancer>/failover:

@@ -1,13 +1,9 @@
-"""Load balancers in the console harness, which has no host that applies their changes."""
+"""Load balancers in the console harness, with a fake host that applies their changes."""
 
 from __future__ import annotations
 
-import sqlalchemy as sa
-
-from balancerd.db.provisioning import finish_change
+from balancerd.fakehost import FakeHost
 from balancerd.service import Service
-from balancerd.tables.tree import loadbalancer
-from core.sql import rows
 from tests.dashboard.console_client import LoadedPage
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.tls_certificates import self_signed
@@ -15,14 +11,7 @@ from tests.support.tls_certificates import self_signed
 
 def apply_changes(site: ConsoleHarness) -> None:
     """End the pending changes of all load balancers, as their hosts' reports would."""
-    service = site.context.require(Service)
-
-    async def finish() -> None:
-        async with site.database.write() as db:
-            for balancer in await rows.fetch_all(db, sa.select(loadbalancer)):
-                await finish_change(db, service, balancer)
-
-    site.run(finish())
+    site.run(FakeHost(site.context.require(Service)).settle())
 
 
 def change(site: ConsoleHarness, user: ConsoleUser, path: str, **fields: str) -> LoadedPage:

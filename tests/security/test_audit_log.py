@@ -33,7 +33,7 @@ from tests.support.console_harness import SECRETS, ConsoleHarness, ConsoleUser
 VARIABLE = re.compile(r"\{\w+\}")
 # The routes that accept POST but leave no event: queries, metric samples and agent reports.
 UNAUDITED = {
-    *("/compute/host/{}", "/network/host/{}", "/identity/v3/s3tokens"),
+    *("/compute/host/{}", "/network/host/{}", "/load-balancer/host/{}", "/identity/v3/s3tokens"),
     *("/alarming/v2/query/alarms", "/alarming/v2/query/alarms/history"),
     *("/metering/v2/meters/{}", "/metric/host/{}", "/metric/host/{}/traffic"),
     *("/metric/v1/aggregates", "/metric/v1/aggregation/metric", "/metric/v1/search/metric"),

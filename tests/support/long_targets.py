@@ -108,6 +108,10 @@ TARGETS = {
         "Real guests: live migration, with killed daemons and lost hosts",
         "contract/test_migrator.py system/test_live_migration.py",
     ),
+    "guests-balancers": Target(
+        "Real guests and HAProxy: traffic, reloads, throughput, a lost host",
+        "system/test_load_balancers.py system/test_load_balancer_stack.py",
+    ),
     "guests-ec2": Target(
         "Real guests: the EC2 API and CloudFormation", "api/test_stack_web_service.py"
     ),

@@ -68,7 +68,8 @@ def paths_of(balancer: Item) -> dict[str, str]:
 def row_count(site: BalancerHarness) -> int:
     async def count() -> int:
         async with site.service.database.read() as db:
-            return sum([await rows.count(db, table) for table in metadata.tables.values()])
+            tables = [table for table in metadata.tables.values() if table.name != "balancer_host"]
+            return sum([await rows.count(db, table) for table in tables])
 
     return int(site.network.run(count()))
 

@@ -17,12 +17,10 @@ import secretd.migrations
 import secretd.rules
 import secretd.service
 from authd.vault import Vault
-from balancerd.db import provisioning
-from balancerd.tables.tree import LoadBalancerRow, loadbalancer
+from balancerd.fakehost import FakeHost
 from core.auth.policy import Policy
-from core.sql import rows
-from core.sql.database import Connection
 from core.sql.schema_upgrade import migrate
+from networkd.balancer_api import BalancerPortAPI
 from secretd.secret_api import SecretAPI
 from stackd.resources.octavia import BASE
 from tests.support.compute_harness import IMAGE
@@ -48,8 +46,14 @@ class BalancerSite(OrchestrationHarness):
         secrets = secretd.service.Service(*common, policy, "node1", vault)
         policy = Policy(balancerd.rules.RULES, directory / "policy" / "load-balancer.yaml")
         self.balancers = balancerd.service.Service(
-            *common, policy, "node1", self.networks.api, SecretAPI(secrets)
+            *common,
+            policy,
+            "node1",
+            self.networks.api,
+            SecretAPI(secrets),
+            BalancerPortAPI(self.networks.api._service),
         )
+        self.balancer_host = FakeHost(self.balancers)
         authenticate, address = self.app._authenticate, "http://cloud.test:5000"
         for schema in (secretd.migrations.SCHEMA, balancerd.migrations.SCHEMA):
             self.run(migrate(self.database, schema))
@@ -61,15 +65,10 @@ class BalancerSite(OrchestrationHarness):
         network_id = self.admin("POST", "/networks", external, prefix=NEUTRON).body["network"]["id"]
         subnet = {"network_id": network_id, "cidr": "203.0.113.0/24", "ip_version": 4}
         self.admin("POST", "/subnets", {"subnet": subnet}, prefix=NEUTRON)
+        self.run(self.balancer_host.settle())
 
     def run_until_idle(self, timeout_s: float = 20) -> None:
-        async def finish_changes() -> None:
-            async with self.database.write() as db:
-                for status in provisioning.PENDING:
-                    for row in await rows.filter_by(db, loadbalancer, provisioning_status=status):
-                        await provisioning.finish_change(db, self.balancers, row)
-
-        self.run(finish_changes())
+        self.run(self.balancer_host.settle())
         super().run_until_idle(timeout_s)
 
     def listed(self, path: str) -> list[dict[str, Any]]:
@@ -77,18 +76,8 @@ class BalancerSite(OrchestrationHarness):
         return list(call_service(self, "GET", f"{BASE}/{path}")[path.rpartition("/")[2]])
 
 
-async def begin_without_host(
-    db: Connection, service: object, balancer: LoadBalancerRow, status: str
-) -> None:
-    version = balancer["version"] + 1
-    await rows.update(
-        db, loadbalancer, balancer["id"], {"provisioning_status": status, "version": version}
-    )
-
-
 @pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[BalancerSite]:
-    monkeypatch.setattr("balancerd.api.editor.begin_change", begin_without_host)
+def site(tmp_path: Path) -> Iterator[BalancerSite]:
     harness = BalancerSite(tmp_path)
     yield harness
     harness.close()
