@@ -96,8 +96,8 @@ def test_generated_type_template_defaults_to_cloudformation(
     generated = site.stack(
         "GET", "/resource_types/AWS::AutoScaling::AutoScalingGroup/template"
     ).body
-    # A group needs one of two optional properties, which the user has to choose.
-    generated["Resources"]["AutoScalingGroup"]["Properties"]["LaunchConfigurationName"] = "launch"
+    # The template has both of two exclusive properties, and its user has to choose one.
+    del generated["Resources"]["AutoScalingGroup"]["Properties"]["LaunchTemplate"]
     assert site.stack("POST", "/validate", {"template": generated}).status == 200
     path = "/resource_types/OS::Nova::Server/template"
     generated = site.stack("GET", path).body
