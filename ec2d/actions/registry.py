@@ -11,6 +11,7 @@ MODULES = (
     # Compute and storage
     *("images", "key_pairs", "volumes"),
     # Networking
+    *("vpcs", "routing", "addresses", "interfaces", "security_groups"),
     # Launch templates
     "launch_templates",
     # Instance profiles

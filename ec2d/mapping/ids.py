@@ -129,6 +129,11 @@ async def resolve(cloud: Cloud, kind: Kind, resource_id: str) -> str:
             found = await rows.fetch_values(
                 db, sa.select(native_id).where(native_id.between(first, last))
             )
+        if not found and kind is SECURITY_GROUP_RULE:  # A modified rule keeps its first EC2 ID.
+            rules = await rows.filter_by(
+                db, tables.record, project_id=cloud.project_id, kind=kind.name
+            )
+            found = [rule["id"] for rule in rules if rule["data"].get("ec2_id") == resource_id]
     if len(found) != 1:
         raise kind.not_found(resource_id)
     return str(found[0])
