@@ -9,7 +9,7 @@ from ec2d.actions.base import Action
 MODULES = (
     "tags",
     # Compute and storage
-    *("images", "key_pairs", "volumes"),
+    *("catalog", "images", "instances", "key_pairs", "launch", "volumes"),
     # Networking
     *("vpcs", "routing", "addresses", "interfaces", "security_groups"),
     # Launch templates

@@ -113,7 +113,8 @@ TARGETS = {
         "system/test_load_balancers.py system/test_load_balancer_stack.py",
     ),
     "guests-ec2": Target(
-        "Real guests: the EC2 API and CloudFormation", "api/test_stack_web_service.py"
+        "Real guests: the EC2 API and CloudFormation",
+        "api/test_ec2_clients.py api/test_stack_web_service.py",
     ),
     "guests-profile": Target(
         "Real guests: an SDK in Debian reaches S3 through an instance profile",
