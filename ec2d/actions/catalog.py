@@ -137,13 +137,10 @@ async def describe_account_attributes(request: Ec2Request) -> JsonObject:
     cloud = request.cloud
     limits = (await cloud.get(f"{COMPUTE}/limits", "limits"))["absolute"]
     addresses = (await cloud.get(f"{NETWORK}/quotas/{cloud.project_id}", "quota"))["floatingip"]
-    try:
-        default_vpc = VPC.ec2_id((await vpcs.default_subnet(cloud))["network_id"])
-    except Refused:  # The project has no default VPC.
-        default_vpc = "none"
+    default_vpc = await vpcs.default_vpc(cloud)
     values = {
         "supported-platforms": "VPC",
-        "default-vpc": default_vpc,
+        "default-vpc": VPC.ec2_id(default_vpc) if default_vpc else "none",
         "max-instances": limits["maxTotalInstances"],
         "max-elastic-ips": addresses,
         "vpc-max-elastic-ips": addresses,

@@ -155,6 +155,10 @@ async def _create_server(
     networks = [
         await _network(request, each, is_only=len(specifications) == 1) for each in specifications
     ]
+    port = await resources.fetch(cloud, INTERFACE, networks[0]["port"])
+    for address in port["fixed_ips"][:1]:
+        if zone := (await records.get(cloud, ids.SUBNET, address["subnet_id"])).get("zone"):
+            fields = {"availability_zone": zone} | fields
     created = await cloud.create(
         INSTANCE.collection, "server", fields | {"networks": networks}, version=COMPUTE_VERSION
     )

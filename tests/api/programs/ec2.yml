@@ -45,7 +45,7 @@
         - ansible.builtin.copy: {dest: address, content: "{{ address.public_ip }}"}
     - when: state == 'absent'
       block:
-        - amazon.aws.ec2_instance: {name: ansible, state: absent}
+        - amazon.aws.ec2_instance: {filters: {"tag:Name": ansible}, state: absent}
         - amazon.aws.ec2_eip: {public_ip: "{{ lookup('file', 'address') }}", in_vpc: true, state: absent}
         - amazon.aws.ec2_key: {name: ansible, state: absent}
         - amazon.aws.ec2_security_group: {name: ansible, vpc_id: "{{ vpc.vpc.id }}", state: absent}

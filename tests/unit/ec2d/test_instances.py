@@ -82,6 +82,10 @@ def test_instance_lifecycle(site: OrchestrationHarness, ec2: Any) -> None:
 
 
 def test_launch_in_a_vpc_with_public_addresses(site: OrchestrationHarness, ec2: Any) -> None:
+    external = {"name": "outer", "router:external": True}
+    network = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0").body
+    fields = {"network_id": network["network"]["id"], "cidr": "203.0.113.0/24", "ip_version": 4}
+    site.admin("POST", "/subnets", {"subnet": fields}, prefix="/network/v2.0")
     vpc = ec2.create_vpc(CidrBlock="10.9.0.0/16")["Vpc"]["VpcId"]
     ec2.create_subnet(VpcId=vpc, CidrBlock="10.9.0.0/24")
     subnet = ec2.create_subnet(VpcId=vpc, CidrBlock="10.9.1.0/24")["Subnet"]["SubnetId"]
