@@ -179,9 +179,21 @@ async def _create_server(
     return server
 
 
+async def _template_tags(request: Ec2Request) -> dict[str, str] | None:
+    """Return the tags with which EC2 marks an instance's launch template, or None."""
+    if (specification := request.parameters.get("LaunchTemplate")) is None:
+        return None
+    template = await launch_templates.find(request.cloud, specification)
+    version = launch_templates.version_number(template, specification.get("Version"))
+    return {
+        "aws:ec2launchtemplate:id": ids.LAUNCH_TEMPLATE.ec2_id(template["id"]),
+        "aws:ec2launchtemplate:version": version,
+    }
+
+
 async def run_instances(request: Ec2Request) -> JsonObject:
     """Launch as many instances, from `MinCount` to `MaxCount`, as the quotas allow."""
-    cloud = request.cloud
+    cloud, system_tags = request.cloud, await _template_tags(request)
     parameters = await launch_templates.apply(cloud, request.parameters)
     reject_unsupported("RunInstances", parameters, f"{PARAMETERS} DryRun ClientToken")
     request = replace(request, parameters=parameters)
@@ -203,6 +215,7 @@ async def run_instances(request: Ec2Request) -> JsonObject:
             server["id"],
             reservation=reservation,
             launch_index=index,
+            system_tags=system_tags,
             client_token=parameters.get("ClientToken"),
             protected=parameters.get("DisableApiTermination") or None,
             image=None if server["image"] else image["id"],

@@ -48,8 +48,8 @@ def tags_of(kind: Kind, resource: JsonObject, record: JsonObject) -> dict[str, s
 
 
 def tag_list(kind: Kind, resource: JsonObject, record: JsonObject) -> list[JsonObject]:
-    """Return the result of `tags_of` as EC2's `Tags` member."""
-    tags = tags_of(kind, resource, record)
+    """Return the result of `tags_of` and the read-only `system_tags` as EC2's `Tags` member."""
+    tags = tags_of(kind, resource, record) | record.get("system_tags", {})
     return [{"Key": key, "Value": tags[key]} for key in sorted(tags)]
 
 

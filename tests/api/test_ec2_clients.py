@@ -130,7 +130,7 @@ def test_boto3_instance_lifecycle(cloud: RunningCloud, tmp_path: Path) -> None:
     (guest,) = ec2.describe_images(Filters=[{"Name": "name", "Values": ["guest"]}])["Images"]
     first, address = launch(guest["ImageId"], UserData="#!/bin/sh\necho hello > /run/greeting\n")
     assert ssh(cloud, key, address, "cat /run/greeting") == "hello"
-    assert "Linux" in ec2.get_console_output(InstanceId=first)["Output"]
+    assert "eth0 has 10.41.1." in ec2.get_console_output(InstanceId=first)["Output"]
 
     volume = ec2.create_volume(Size=1, AvailabilityZone="nova")["VolumeId"]
     wait(ec2, "volume_available", VolumeIds=[volume])

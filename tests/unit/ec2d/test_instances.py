@@ -107,6 +107,16 @@ def test_launch_in_a_vpc_with_public_addresses(site: OrchestrationHarness, ec2: 
     ec2.delete_subnet(SubnetId=subnet)
 
 
+def test_instance_names_its_launch_template(ec2: Any) -> None:
+    data = {"ImageId": AMI, "InstanceType": "f1"}
+    ec2.create_launch_template(LaunchTemplateName="web", LaunchTemplateData=data)
+    template = {"LaunchTemplateName": "web"}
+    (instance,) = ec2.run_instances(LaunchTemplate=template, MinCount=1, MaxCount=1)["Instances"]
+    ec2.create_tags(Resources=[instance["InstanceId"]], Tags=[{"Key": "Name", "Value": "early"}])
+    selected = filters({"tag:aws:ec2launchtemplate:version": "1", "tag:Name": "early"})
+    assert len(ec2.describe_instances(Filters=selected)["Reservations"]) == 1
+
+
 def test_failed_launch_creates_nothing(site: OrchestrationHarness, ec2: Any) -> None:
     ports = call_service(site, "GET", "/network/v2.0/ports")
     for parameters, code in (
