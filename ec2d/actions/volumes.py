@@ -251,6 +251,9 @@ def _snapshot(
 async def create_snapshot(request: Ec2Request) -> JsonObject:
     """Start a crash-consistent snapshot of a volume, which may be attached."""
     cloud, volume = request.cloud, await request.fetch(EBS_VOLUME, "VolumeId")
+    if volume["status"] not in {"available", "in-use"}:
+        text = f"Volume {EBS_VOLUME.ec2_id(volume['id'])} is {volume['status']}."
+        raise Refused("IncorrectState", text)
     fields = {"volume_id": volume["id"], "description": request.parameters.get("Description")}
     snapshot = await cloud.create(SNAPSHOT.collection, "snapshot", fields | {"force": True})
     await tags.set_tags(cloud, SNAPSHOT, snapshot, request.tags_for(SNAPSHOT))

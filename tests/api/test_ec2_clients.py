@@ -140,7 +140,7 @@ def test_boto3_instance_lifecycle(cloud: RunningCloud, tmp_path: Path) -> None:
         cloud,
         key,
         address,
-        "test -b /dev/vdb && echo volume > /dev/vdb && echo root > /data && sync",
+        "test -b /dev/vdb && echo volume > /dev/vdb && echo root > /root/data && sync",
     )
     snapshot = ec2.create_snapshot(VolumeId=volume)["SnapshotId"]
     wait(ec2, "snapshot_completed", SnapshotIds=[snapshot])
@@ -164,7 +164,7 @@ def test_boto3_instance_lifecycle(cloud: RunningCloud, tmp_path: Path) -> None:
 
     disk = {"DeviceName": "/dev/sdf", "Ebs": {"SnapshotId": snapshot}}
     second, address = launch(image, BlockDeviceMappings=[disk])
-    assert ssh(cloud, key, address, "cat /data && head -n 1 /dev/vdb") == "root\nvolume"
+    assert ssh(cloud, key, address, "cat /root/data && head -n 1 /dev/vdb") == "root\nvolume"
 
     ec2.terminate_instances(InstanceIds=[first, second])
     wait(ec2, "instance_terminated", InstanceIds=[first, second])
