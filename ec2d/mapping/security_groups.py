@@ -25,6 +25,7 @@ DEFAULT = "default"
 ALL = "-1"
 PORT_MAX = 65535
 PROTOCOL_NAMES = {1: "icmp", 6: "tcp", 17: "udp", 58: "icmpv6"}
+WITH_PORTS = ("33", "132", "136")  # DCCP, SCTP and UDP-Lite.
 ANYWHERE = {"IPv4": "0.0.0.0/0", "IPv6": "::/0"}
 
 
@@ -60,7 +61,7 @@ def _protocol(name: Any) -> str:
 def permission(direction: str, values: Mapping[str, Any], peer: str) -> Permission:
     """Return the permission for the `IpProtocol`, `FromPort` and `ToPort` in `values`.
 
-    As in EC2, the ports apply only to TCP, UDP and ICMP. Raises Refused for an invalid value.
+    As in EC2, a protocol without ports ignores them. Raises Refused for an invalid value.
     """
     protocol = _protocol(values.get("IpProtocol", ""))
     ports = [values.get("FromPort"), values.get("ToPort")]
@@ -70,7 +71,7 @@ def permission(direction: str, values: Mapping[str, Any], peer: str) -> Permissi
     except (TypeError, ValueError):
         text = f"The ports or the CIDR block {peer[:80]} of a rule are malformed"
         raise Refused("InvalidParameterValue", text) from None
-    if protocol not in PROTOCOL_NAMES.values():
+    if protocol not in PROTOCOL_NAMES.values() and (protocol not in WITH_PORTS or low < 1):
         low = high = -1
     elif protocol in {"tcp", "udp"} and not 0 <= low <= high <= PORT_MAX:
         text = f"Invalid TCP/UDP port range ({low}:{high}). Specify ports from 0 to {PORT_MAX}."

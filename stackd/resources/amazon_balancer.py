@@ -14,11 +14,12 @@ from typing import Any, ClassVar
 
 from core.errors import NotFound, Refused
 from core.json_types import JsonObject
-from ec2d.mapping import ids
+from ec2d.mapping import ids, route_tables, security_groups
+from ec2d.mapping.vpcs import external_network
 from stackd.db.stacks import CHECK
 from stackd.resources import target_groups
 from stackd.resources.amazon import TAGS, find_stack_resource, name_and_tags
-from stackd.resources.amazon_network import external_network
+from stackd.resources.amazon_mapped import fetch
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -32,7 +33,7 @@ from stackd.resources.base import (
 )
 from stackd.resources.listener_rules import CONDITION_FIELDS, MATCH_ALL, l7_action, l7_rules
 from stackd.resources.network import BASE as NETWORKS
-from stackd.resources.network import LIST, resolve_security_group
+from stackd.resources.network import LIST
 from stackd.resources.octavia import BASE, FIXED_TEXT, PORT, call, choice, is_active
 from stackd.resources.target_groups import (
     KEY_VALUES,
@@ -182,14 +183,14 @@ class LoadBalancer(BalancerPart):
         """Return the updatable fields. Only a network load balancer may have no security group."""
         values = context.properties
         names = values["SecurityGroups"] or ([] if values["Type"] == "network" else ["default"])
-        groups = [
-            await ids.resolve_reference(context.cloud, ids.SECURITY_GROUP, str(name))
-            for name in names
-        ]
-        return {
-            "vip_sg_ids": [await resolve_security_group(context, group) for group in groups],
-            "tags": name_and_tags(values)["tags"],
-        }
+        network_id = (await self._first_subnet(context))["network_id"]
+        groups = (
+            await security_groups.resolve_all(context.cloud, names, network_id) if names else []
+        )
+        return {"vip_sg_ids": groups, "tags": name_and_tags(values)["tags"]}
+
+    async def _first_subnet(self, context: ResourceContext) -> JsonObject:
+        return await fetch(context, ids.SUBNET, (await self._subnet_ids(context))[0])
 
     async def create(self, context: ResourceContext) -> str:
         """Create the load balancer in its first subnet, with a floating IP if it is public."""
@@ -202,8 +203,10 @@ class LoadBalancer(BalancerPart):
             "loadbalancer"
         ]
         if context.properties["Scheme"] != "internal":
+            subnet = await self._first_subnet(context)
+            await route_tables.check_public(context.cloud, subnet["network_id"], subnet["id"])
             body = {
-                "floating_network_id": await external_network(context),
+                "floating_network_id": await external_network(context.cloud),
                 "port_id": balancer["vip_port_id"],
             }
             path = f"{NETWORKS}/floatingips"

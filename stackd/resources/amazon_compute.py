@@ -10,23 +10,20 @@ from typing import Any, ClassVar
 
 from core.errors import Conflict, NotFound
 from ec2d.mapping import block_devices, ids, instance_types, instances, resources
+from ec2d.mapping.addresses import assign_automatic
+from ec2d.mapping.interfaces import create as create_port
 from stackd.db.stacks import FAILED
 from stackd.fault import TemplateFault
 from stackd.resources import amazon_roles, ec2_ids, instance_updates, volume
 from stackd.resources.amazon import (
     TAGS,
     Translated,
-    find_stack_resource,
     name_and_tags,
     tags_of,
     validate_map,
 )
-from stackd.resources.amazon_network import (
-    SUBNET,
-    default_network,
-    external_network,
-    get_subnet_network,
-)
+from stackd.resources.amazon_mapped import fetch
+from stackd.resources.amazon_network import default_network
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -39,7 +36,6 @@ from stackd.resources.base import (
 )
 from stackd.resources.key_pair import KeyPair
 from stackd.resources.network import BASE as NETWORKS
-from stackd.resources.network import resolve_security_group
 from stackd.resources.nova_api import BASE
 from stackd.resources.server import Server, launch
 from stackd.resources.server_interfaces import attached_interfaces
@@ -207,28 +203,19 @@ class Instance(ResourceType):
         """Return an existing port, or create one that is deleted with the instance."""
         if interface.get("NetworkInterfaceId"):
             return {"port": interface["NetworkInterfaceId"]}
-        subnet = str(interface["SubnetId"])
-        address = {"subnet_id": subnet}
-        if interface.get("PrivateIpAddress"):
-            address["ip_address"] = interface["PrivateIpAddress"]
-        port: dict[str, Any] = {"network_id": await get_subnet_network(context, subnet)}
-        port |= {"fixed_ips": [address], "name": context.generated_name()}
-        if interface.get("GroupSet"):
-            port["security_groups"] = [
-                await resolve_security_group(context, name) for name in interface["GroupSet"]
-            ]
-        port_id = await context.create(f"{NETWORKS}/ports", "port", port)
-        context.data["ports"].append(port_id)
+        port = await create_port(
+            context.cloud,
+            await fetch(context, ids.SUBNET, str(interface["SubnetId"])),
+            groups=interface.get("GroupSet") or (),
+            address=interface.get("PrivateIpAddress"),
+            name=context.generated_name(),
+        )
+        context.data["ports"].append(port["id"])
         public = interface.get("AssociatePublicIpAddress")
-        if public is None:
-            with contextlib.suppress(NotFound):
-                subnet_row = await find_stack_resource(context, subnet, SUBNET)
-                public = subnet_row["properties"]["MapPublicIpOnLaunch"]
-        if public in {True, "true"}:
-            body = {"floating_network_id": await external_network(context), "port_id": port_id}
-            floating_ip_id = await context.create(f"{NETWORKS}/floatingips", "floatingip", body)
+        requested = None if public is None else str(public).lower() == "true"
+        if floating_ip_id := await assign_automatic(context.cloud, port, requested):
             context.data["addresses"].append(floating_ip_id)
-        return {"port": port_id}
+        return {"port": port["id"]}
 
     async def check_create_complete(self, context: ResourceContext) -> bool:
         """Return True once the server is running with the requested interfaces and volumes."""

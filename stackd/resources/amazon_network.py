@@ -1,28 +1,43 @@
-"""`AWS::EC2::*` network types.
-
-A VPC is a network with its own router.
-
-All subnets of a VPC can reach each other, and the external network once a gateway is attached,
-regardless of route tables. Route tables only hold additional routes. docs/guides/cloudformation.md
-explains this to users.
-"""
+"""`AWS::EC2::*` network types, which call the mapping of the EC2 API."""
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping
 from typing import Any, ClassVar
-from urllib.parse import quote
 
 import sqlalchemy as sa
 
 from core.errors import NotFound, Refused
 from core.json_types import JsonObject
 from core.sql import rows
+from ec2d.mapping import (
+    addresses,
+    gateways,
+    ids,
+    interfaces,
+    records,
+    route_tables,
+    security_groups,
+    vpc_lifecycle,
+    vpcs,
+)
 from stackd.db import stacks
 from stackd.fault import TemplateFault
-from stackd.resources import network
-from stackd.resources.amazon import TAGS, Translated, find_stack_resource, name_and_tags
+from stackd.resources.amazon import TAGS
+from stackd.resources.amazon_mapped import (
+    ASSOCIATION,
+    ATTACHMENT,
+    GATEWAY,
+    ROUTE,
+    ROUTE_TABLE,
+    SUBNET,
+    VPC,
+    Mapped,
+    fetch,
+    project_resources,
+    text_tags,
+)
 from stackd.resources.amazon_security_group import (
     SecurityGroup,
     SecurityGroupEgress,
@@ -32,183 +47,14 @@ from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, 
 from stackd.resources.network import BASE
 from stackd.tables.resource import ResourceRow
 
-VPC, ROUTE_TABLE, GATEWAY = "AWS::EC2::VPC", "AWS::EC2::RouteTable", "AWS::EC2::InternetGateway"
-SUBNET = "AWS::EC2::Subnet"
 NETWORK_TYPES = (VPC, "OS::Neutron::Net", "OS::Neutron::ProviderNet")
-
-
-async def _set_tags(context: ResourceContext, path: str) -> None:
-    """Replace the tags of the Neutron resource at `path` with the `Tags` property."""
-    tags = name_and_tags(context.properties)["tags"]
-    await context.request("PUT", f"{BASE}/{path}/tags", {"tags": tags})
-
-
-class Vpc(ResourceType):
-    """AWS::EC2::VPC: a network with its own router."""
-
-    properties: ClassVar = {
-        "CidrBlock": Property(required=True, change=REPLACE),
-        "EnableDnsSupport": Property("boolean", default=True, allowed=(True,), change=IN_PLACE),
-        "EnableDnsHostnames": Property("boolean", default=True, change=IN_PLACE),
-        "InstanceTenancy": Property(default="default", allowed=("default",), change=IN_PLACE),
-        "Tags": TAGS,
-    }
-    attributes: ClassVar = {
-        "VpcId": "",
-        "CidrBlock": "",
-        "DefaultSecurityGroup": (
-            "the project's default security group, which allows traffic between its members"
-        ),
-    }
-
-    async def create(self, context: ResourceContext) -> str:
-        """Create the network and the router that its subnets will share."""
-        fields = {"name": context.generated_name(), **name_and_tags(context.properties)}
-        tags, created_ids = fields.pop("tags"), {}
-        for resource_type in ("network", "router"):
-            created_ids[resource_type] = await context.create(
-                f"{BASE}/{resource_type}s", resource_type, fields
-            )
-            if tags:
-                await _set_tags(context, f"{resource_type}s/{created_ids[resource_type]}")
-        context.data["router"] = created_ids["router"]
-        return created_ids["network"]
-
-    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Update the network's tags."""
-        if "Tags" in changed:
-            await _set_tags(context, f"networks/{context.id}")
-
-    async def remove(self, context: ResourceContext) -> None:
-        """Delete the router and the network, which must be empty."""
-        with contextlib.suppress(NotFound):
-            await context.request("DELETE", f"{BASE}/routers/{context.data['router']}")
-        await context.request("DELETE", f"{BASE}/networks/{context.id}")
-
-    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
-        """Return the VPC's ID, CIDR block and default security group."""
-        response = await context.request("GET", f"{BASE}/security-groups?name=default")
-        default = [group["id"] for group in response["security_groups"]]
-        return {
-            "VpcId": context.id,
-            "CidrBlock": context.properties["CidrBlock"],
-            "DefaultSecurityGroup": default[0] if default else "",
-        }
-
-
-async def get_vpc_router(context: ResourceContext, vpc: str) -> str:
-    """Return the ID of a VPC's router. Raises NotFound."""
-    return str((await find_stack_resource(context, vpc, VPC))["data"]["router"])
-
-
-class Subnet(ResourceType):
-    """AWS::EC2::Subnet: a subnet connected to its VPC's router."""
-
-    properties: ClassVar = {
-        "VpcId": Property(required=True, change=REPLACE),
-        "CidrBlock": Property(required=True, change=REPLACE),
-        "AvailabilityZone": Property(change=REPLACE),
-        "MapPublicIpOnLaunch": Property("boolean", default=False, change=IN_PLACE),
-        "Tags": TAGS,
-    }
-    attributes: ClassVar = {"SubnetId": "", "VpcId": "", "CidrBlock": "", "AvailabilityZone": ""}
-
-    async def create(self, context: ResourceContext) -> str:
-        """Create the subnet in the VPC's network and add a router interface."""
-        values = context.properties
-        fields = {"name": context.generated_name(), **name_and_tags(values)}
-        tags = fields.pop("tags")
-        router = await get_vpc_router(context, values["VpcId"])
-        fields |= {"network_id": values["VpcId"], "cidr": values["CidrBlock"], "ip_version": 4}
-        subnet = await context.create(f"{BASE}/subnets", "subnet", fields)
-        if tags:
-            await _set_tags(context, f"subnets/{subnet}")
-        interface = {"subnet_id": subnet}
-        await context.request("PUT", f"{BASE}/routers/{router}/add_router_interface", interface)
-        context.data["router"] = router
-        return subnet
-
-    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Update the subnet's tags."""
-        if "Tags" in changed:
-            await _set_tags(context, f"subnets/{context.id}")
-
-    async def remove(self, context: ResourceContext) -> None:
-        """Remove the router interface and delete the subnet."""
-        path = f"{BASE}/routers/{context.data['router']}/remove_router_interface"
-        with contextlib.suppress(NotFound):
-            await context.request("PUT", path, {"subnet_id": context.id})
-        await context.request("DELETE", f"{BASE}/subnets/{context.id}")
-
-    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
-        """Return the attributes, taken from the subnet's properties."""
-        values = context.properties
-        copied = {name: values[name] for name in ("VpcId", "CidrBlock")}
-        return {
-            **copied,
-            "SubnetId": context.id,
-            "AvailabilityZone": values["AvailabilityZone"] or "nova",
-        }
-
-
-class InternetGateway(ResourceType):
-    """AWS::EC2::InternetGateway: a placeholder for the external network."""
-
-    properties: ClassVar = {"Tags": TAGS}
-    attributes: ClassVar = {"InternetGatewayId": ""}
-
-    async def create(self, context: ResourceContext) -> str:
-        """Create nothing, and return the stack resource's database ID as its physical ID."""
-        return str(context.row["id"])
-
-    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
-        return {"InternetGatewayId": context.id}
-
-
-class VpcGatewayAttachment(ResourceType):
-    """AWS::EC2::VPCGatewayAttachment: an external gateway on the VPC's router."""
-
-    properties: ClassVar = {
-        "VpcId": Property(required=True, change=REPLACE),
-        "InternetGatewayId": Property(required=True, change=IN_PLACE),
-    }
-
-    async def create(self, context: ResourceContext) -> str:
-        """Set the external gateway of the VPC's router."""
-        values = context.properties
-        await find_stack_resource(context, values["InternetGatewayId"], GATEWAY)
-        router = await get_vpc_router(context, values["VpcId"])
-        gateway = {"external_gateway_info": {"network_id": await external_network(context)}}
-        await context.request("PUT", f"{BASE}/routers/{router}", {"router": gateway})
-        context.data["router"] = router
-        return str(context.row["id"])
-
-    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Check that the new internet gateway exists.
-
-        The router needs no change, because all internet gateways use the same external network.
-        """
-        del changed
-        await find_stack_resource(context, context.properties["InternetGatewayId"], GATEWAY)
-
-    async def remove(self, context: ResourceContext) -> None:
-        """Clear the router's external gateway. This fails while a floating IP uses the gateway."""
-        body: dict[str, Any] = {"router": {"external_gateway_info": {}}}
-        await context.request("PUT", f"{BASE}/routers/{context.data['router']}", body)
-
-
-async def external_network(context: ResourceContext) -> str:
-    """Return the ID of the external network. Raises Refused if there is none."""
-    networks = await context.get(f"{BASE}/networks?router:external=true", "networks")
-    if not networks:
-        raise Refused("NoOuterNetwork", "the cloud has no external network")
-    return str(networks[0]["id"])
 
 
 async def default_network(context: ResourceContext) -> str | None:
     """Return the ID of the network that acts as the default VPC, or None.
 
-    This is the project's own or shared internal network that no stack created.
+    This is the project's own or shared internal network that neither a stack nor
+    `CreateVpc` created.
 
     Raises:
         Refused: Several networks qualify.
@@ -228,10 +74,13 @@ async def default_network(context: ResourceContext) -> str | None:
     )
     async with context.service.database.read() as db:
         stack_network_ids = set(await rows.fetch_values(db, statement))
+    recorded = await records.by_uuid(context.cloud, ids.VPC)
     unmanaged_ids = [
         name
         for name, candidate in networks.items()
-        if candidate["subnets"] and name not in stack_network_ids
+        if candidate["subnets"]
+        and name not in stack_network_ids
+        and "cidr" not in recorded.get(name, {})
     ]
     if len(unmanaged_ids) > 1:
         names = ", ".join(
@@ -242,27 +91,220 @@ async def default_network(context: ResourceContext) -> str | None:
     return unmanaged_ids[0] if unmanaged_ids else None
 
 
-class RouteTable(ResourceType):
-    """AWS::EC2::RouteTable: a placeholder for routes on the VPC's router."""
+class Vpc(Mapped):
+    """AWS::EC2::VPC: a network with its own router."""
 
+    kind = ids.VPC
+    properties: ClassVar = {
+        "CidrBlock": Property(required=True, change=REPLACE),
+        "EnableDnsSupport": Property("boolean", default=True, allowed=(True,), change=IN_PLACE),
+        "EnableDnsHostnames": Property("boolean", default=True, change=IN_PLACE),
+        "InstanceTenancy": Property(default="default", allowed=("default",), change=IN_PLACE),
+        "Tags": TAGS,
+    }
+    attributes: ClassVar = {
+        "VpcId": "",
+        "CidrBlock": "",
+        "DefaultSecurityGroup": (
+            "the VPC's default security group, which allows traffic between its members"
+        ),
+    }
+
+    async def build(self, context: ResourceContext) -> str:
+        values, name = context.properties, context.generated_name()
+        network = await vpc_lifecycle.create_vpc(
+            context.cloud, values["CidrBlock"], text_tags(values), name
+        )
+        await self.change(context, network, values)
+        return str(network["id"])
+
+    async def change(
+        self, context: ResourceContext, resource: JsonObject, changed: Mapping[str, Any]
+    ) -> None:
+        if "EnableDnsHostnames" in changed:
+            enabled = context.properties["EnableDnsHostnames"]
+            await records.update(context.cloud, ids.VPC, resource["id"], dns_hostnames=enabled)
+
+    async def destroy(self, context: ResourceContext, resource: JsonObject) -> None:
+        await vpc_lifecycle.delete_vpc(context.cloud, resource)
+
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
+        """Return the VPC's ID, CIDR block and default security group."""
+        groups = await security_groups.named(context.cloud, security_groups.DEFAULT, context.id)
+        return {
+            "VpcId": context.id,
+            "CidrBlock": context.properties["CidrBlock"],
+            "DefaultSecurityGroup": groups[0]["id"] if groups else "",
+        }
+
+
+class Subnet(Mapped):
+    """AWS::EC2::Subnet: a subnet connected to its VPC's router."""
+
+    kind = ids.SUBNET
+    properties: ClassVar = {
+        "VpcId": Property(required=True, change=REPLACE),
+        "CidrBlock": Property(required=True, change=REPLACE),
+        "AvailabilityZone": Property(change=REPLACE),
+        "MapPublicIpOnLaunch": Property("boolean", default=False, change=IN_PLACE),
+        "Tags": TAGS,
+    }
+    attributes: ClassVar = {"SubnetId": "", "VpcId": "", "CidrBlock": "", "AvailabilityZone": ""}
+
+    async def build(self, context: ResourceContext) -> str:
+        cloud, values = context.cloud, context.properties
+        network = await fetch(context, ids.VPC, values["VpcId"])
+        subnet = await vpc_lifecycle.create_subnet(
+            cloud, network, values["CidrBlock"], text_tags(values), context.generated_name()
+        )
+        await records.update(cloud, ids.SUBNET, subnet["id"], zone=values["AvailabilityZone"])
+        await self.change(context, subnet, values)
+        return str(subnet["id"])
+
+    async def change(
+        self, context: ResourceContext, resource: JsonObject, changed: Mapping[str, Any]
+    ) -> None:
+        if "MapPublicIpOnLaunch" in changed:
+            enabled = context.properties["MapPublicIpOnLaunch"]
+            await records.update(context.cloud, ids.SUBNET, resource["id"], map_public_ip=enabled)
+
+    async def destroy(self, context: ResourceContext, resource: JsonObject) -> None:
+        await vpc_lifecycle.delete_subnet(context.cloud, resource)
+
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
+        """Return the attributes, taken from the subnet's properties."""
+        values = context.properties
+        copied = {name: values[name] for name in ("VpcId", "CidrBlock")}
+        return {
+            **copied,
+            "SubnetId": context.id,
+            "AvailabilityZone": values["AvailabilityZone"] or "nova",
+        }
+
+
+class InternetGateway(Mapped):
+    """AWS::EC2::InternetGateway: a gateway to the external network."""
+
+    kind = ids.INTERNET_GATEWAY
+    properties: ClassVar = {"Tags": TAGS}
+    attributes: ClassVar = {"InternetGatewayId": ""}
+
+    async def build(self, context: ResourceContext) -> str:
+        return await gateways.create(context.cloud, text_tags(context.properties))
+
+    async def destroy(self, context: ResourceContext, resource: JsonObject) -> None:
+        await gateways.delete(context.cloud, resource)
+
+
+class VpcGatewayAttachment(ResourceType):
+    """AWS::EC2::VPCGatewayAttachment: an external gateway on the VPC's router."""
+
+    properties: ClassVar = {
+        "VpcId": Property(required=True, change=REPLACE),
+        "InternetGatewayId": Property(required=True, change=IN_PLACE),
+    }
+
+    async def create(self, context: ResourceContext) -> str:
+        """Attach the gateway.
+
+        A replacement takes the gateway from its predecessor, whose VPC stays connected until the
+        predecessor is deleted.
+        """
+        values = context.properties
+        gateway = await fetch(context, ids.INTERNET_GATEWAY, values["InternetGatewayId"])
+        if any(
+            (row["stack_id"], row["name"]) == (context.stack["id"], context.row["name"])
+            and row["properties"]["InternetGatewayId"] == values["InternetGatewayId"]
+            for row in await project_resources(context, ATTACHMENT)
+        ):
+            gateway["vpc"] = None
+        await gateways.attach(
+            context.cloud, gateway, await fetch(context, ids.VPC, values["VpcId"])
+        )
+        return str(context.row["id"])
+
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
+        """Exchange the gateway. The router needs no change, so public addresses stay."""
+        gateway = await fetch(context, ids.INTERNET_GATEWAY, changed["InternetGatewayId"])
+        network = await fetch(context, ids.VPC, context.properties["VpcId"])
+        if gateway["vpc"] not in {None, network["id"]}:
+            raise Refused("Resource.AlreadyAssociated", "the gateway is attached to another VPC")
+        await gateways.record_attachment(context.cloud, gateway["id"], network["id"])
+
+    async def remove(self, context: ResourceContext) -> None:
+        """Detach the VPC's gateway. This fails while an interface has a public address."""
+        cloud = context.cloud
+        network = await fetch(context, ids.VPC, context.properties["VpcId"])
+        if gateway_id := await gateways.of_vpc(cloud, network["id"]):
+            gateway = await gateways.fetch(cloud, gateway_id)
+            await gateways.detach(cloud, gateway, network["id"])
+            if "created_us" not in gateway:  # Only the router implied this gateway.
+                await records.delete(cloud, gateway_id)
+
+
+class NatGateway(Mapped):
+    """AWS::EC2::NatGateway: a route target for private subnets."""
+
+    kind = ids.NAT_GATEWAY
+    properties: ClassVar = {
+        "SubnetId": Property(required=True, change=REPLACE),
+        "AllocationId": Property(required=True, change=REPLACE),
+        "ConnectivityType": Property(
+            default="public", allowed=("public",), unsupported_values=("private",), change=REPLACE
+        ),
+        "Tags": TAGS,
+    }
+    attributes: ClassVar = {"NatGatewayId": ""}
+
+    async def build(self, context: ResourceContext) -> str:
+        values = context.properties
+        subnet = await fetch(context, ids.SUBNET, values["SubnetId"])
+        address = await fetch(context, ids.ADDRESS, values["AllocationId"])
+        return await gateways.create_nat_gateway(context.cloud, subnet, address, text_tags(values))
+
+    async def destroy(self, context: ResourceContext, resource: JsonObject) -> None:
+        await gateways.delete_nat_gateway(context.cloud, resource)
+
+
+class RouteTable(Mapped):
+    """AWS::EC2::RouteTable: a set of routes on the VPC's router."""
+
+    kind = ids.ROUTE_TABLE
     properties: ClassVar = {"VpcId": Property(required=True, change=REPLACE), "Tags": TAGS}
     attributes: ClassVar = {"RouteTableId": ""}
 
-    async def create(self, context: ResourceContext) -> str:
-        """Store the VPC's router ID, and return the resource's database ID as its physical ID."""
-        context.data["router"] = await get_vpc_router(context, context.properties["VpcId"])
-        return str(context.row["id"])
+    async def build(self, context: ResourceContext) -> str:
+        network = await fetch(context, ids.VPC, context.properties["VpcId"])
+        return await route_tables.create(
+            context.cloud, network["id"], text_tags(context.properties)
+        )
 
-    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
-        return {"RouteTableId": context.id}
+    async def destroy(self, context: ResourceContext, resource: JsonObject) -> None:
+        await route_tables.delete(context.cloud, resource)
 
 
-class SubnetRouteTableAssociation(ResourceType):
-    """AWS::EC2::SubnetRouteTableAssociation: links a subnet to a route table.
+class TableEntry(ResourceType):
+    """Base class for the routes and associations of a route table."""
 
-    Nothing is created, because all subnets and route tables of a VPC share one router. The resource
-    only checks that the subnet and the route table belong to the same VPC.
-    """
+    async def drop(self, context: ResourceContext, table: JsonObject) -> None:
+        """Remove the entry, as the stored properties describe it. May raise NotFound."""
+        raise NotImplementedError
+
+    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
+        """Replace the entry."""
+        del changed
+        with contextlib.suppress(NotFound):  # It was removed through the EC2 API.
+            await self.remove(context)
+        await self.create(context)
+
+    async def remove(self, context: ResourceContext) -> None:
+        """Remove the entry."""
+        table_id = context.row["properties"]["RouteTableId"]
+        await self.drop(context, await fetch(context, ids.ROUTE_TABLE, table_id))
+
+
+class SubnetRouteTableAssociation(TableEntry):
+    """AWS::EC2::SubnetRouteTableAssociation: the route table of a subnet."""
 
     properties: ClassVar = {
         "SubnetId": Property(required=True, change=IN_PLACE),
@@ -270,27 +312,32 @@ class SubnetRouteTableAssociation(ResourceType):
     }
 
     async def create(self, context: ResourceContext) -> str:
-        """Check that the subnet and the route table belong to the same VPC."""
-        values = context.properties
-        subnet = await find_stack_resource(context, values["SubnetId"], SUBNET)
-        table = await find_stack_resource(context, values["RouteTableId"], ROUTE_TABLE)
-        if subnet["data"]["router"] != table["data"]["router"]:
-            raise Refused("OtherVpc", "the route table and the subnet belong to different VPCs")
-        return str(context.row["id"])
+        """Associate the subnet, which must have no association."""
+        values, own_id = context.properties, str(context.row["id"])
+        subnet = await fetch(context, ids.SUBNET, values["SubnetId"])
+        table = await fetch(context, ids.ROUTE_TABLE, values["RouteTableId"])
+        if (
+            table["associations"].get(own_id) is None
+            and subnet["id"] in table["associations"].values()
+        ):
+            raise Refused("Resource.AlreadyAssociated", "the subnet already has this route table")
+        return await route_tables.associate(context.cloud, table, subnet, own_id)
 
-    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Repeat the check of `create` for the new properties."""
-        del changed
-        await self.create(context)
+    async def drop(self, context: ResourceContext, table: JsonObject) -> None:
+        subnet_id = await ids.resolve(
+            context.cloud, ids.SUBNET, context.row["properties"]["SubnetId"]
+        )
+        await route_tables.disassociate(context.cloud, table, subnet_id)
 
 
-class Route(ResourceType):
-    """AWS::EC2::Route: a route on the VPC's router."""
+class Route(TableEntry):
+    """AWS::EC2::Route: a route of a route table."""
 
     properties: ClassVar = {
         "RouteTableId": Property(required=True, change=REPLACE),
         "DestinationCidrBlock": Property(required=True, change=REPLACE),
         "GatewayId": Property(change=IN_PLACE),
+        "NatGatewayId": Property(change=IN_PLACE),
         "InstanceId": Property(change=IN_PLACE),
         "NetworkInterfaceId": Property(change=IN_PLACE),
     }
@@ -298,70 +345,32 @@ class Route(ResourceType):
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties, requiring exactly one route target."""
         validated = super().validate_properties(values, location)
-        target_names = ("GatewayId", "InstanceId", "NetworkInterfaceId")
+        target_names = route_tables.TARGETS
         if sum(validated[name] is not None for name in target_names) != 1:
             raise TemplateFault(f"exactly one of {', '.join(target_names)} is required", location)
         return validated
 
     async def create(self, context: ResourceContext) -> str:
-        """Add an extra route to the router. A route to the internet gateway needs none."""
-        values = context.properties
-        table = await find_stack_resource(context, values["RouteTableId"], ROUTE_TABLE)
-        router = table["data"]["router"]
-        if values["GatewayId"]:
-            await find_stack_resource(context, values["GatewayId"], GATEWAY)
-            if values["DestinationCidrBlock"] not in {"0.0.0.0/0", "::/0"}:
-                text = (
-                    "a route to a gateway must be a default route: set DestinationCidrBlock "
-                    "to 0.0.0.0/0"
-                )
-                raise Refused("NotSupported", text)
-            return str(context.row["id"])
-        port = await get_port(context, values["InstanceId"], values["NetworkInterfaceId"])
-        next_hop = port["fixed_ips"][0]["ip_address"]
-        route = {"destination": values["DestinationCidrBlock"], "nexthop": next_hop}
-        body = {"router": {"routes": [route]}}
-        await context.request("PUT", f"{BASE}/routers/{router}/add_extraroutes", body)
-        context.data |= {"router": router, "route": route}
+        """Add the route. The table must have none for its destination."""
+        values, cidr = context.properties, context.properties["DestinationCidrBlock"]
+        table = await fetch(context, ids.ROUTE_TABLE, values["RouteTableId"])
+        if str(vpcs.parse_cidr(cidr)) in table["routes"]:
+            raise Refused("RouteAlreadyExists", f"The route identified by {cidr} already exists.")
+        if values["GatewayId"] and not values["GatewayId"].startswith("nat-"):
+            await fetch(context, ids.INTERNET_GATEWAY, values["GatewayId"])
+        await route_tables.create_route(context.cloud, table, cidr, values)
         return str(context.row["id"])
 
-    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Point the route at its new target."""
-        del changed
-        await self.remove(context)
-        context.data.pop("route", None)
-        await self.create(context)
-
-    async def remove(self, context: ResourceContext) -> None:
-        """Remove the extra route from the router, if one was added."""
-        if "route" in context.data:
-            body = {"router": {"routes": [context.data["route"]]}}
-            path = f"{BASE}/routers/{context.data['router']}/remove_extraroutes"
-            await context.request("PUT", path, body)
+    async def drop(self, context: ResourceContext, table: JsonObject) -> None:
+        cidr = context.row["properties"]["DestinationCidrBlock"]
+        if ":" not in cidr or cidr in table["routes"]:  # Earlier releases accepted `::/0`.
+            await route_tables.delete_route(context.cloud, table, cidr)
 
 
-async def get_port(context: ResourceContext, server: str | None, port: str | None) -> JsonObject:
-    """Return a port by ID, or else the server's first port. Raises NotFound."""
-    if port:
-        return dict(await context.get(f"{BASE}/ports/{quote(port, safe='')}", "port"))
-    server_ports = await context.get(
-        f"{BASE}/ports?device_id={quote(str(server), safe='')}", "ports"
-    )
-    if not server_ports:
-        raise NotFound("NotFound", f"the instance {str(server)[:80]} has no port")
-    return dict(server_ports[0])
-
-
-async def get_subnet_network(context: ResourceContext, subnet: str) -> str:
-    """Return the ID of a subnet's network. Raises NotFound."""
-    response = await context.request("GET", f"{BASE}/subnets/{quote(subnet, safe='')}")
-    return str(response["subnet"]["network_id"])
-
-
-class NetworkInterface(Translated):
+class NetworkInterface(Mapped):
     """AWS::EC2::NetworkInterface: a port in a subnet."""
 
-    native = network.Port()
+    kind = ids.INTERFACE
     properties: ClassVar = {
         "SubnetId": Property(required=True, change=REPLACE),
         "Description": Property(change=IN_PLACE),
@@ -375,39 +384,43 @@ class NetworkInterface(Translated):
         "PrivateIpAddress": "an alias of `PrimaryPrivateIpAddress`",
     }
 
-    def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the port's properties. `create` fills in the network from the subnet."""
-        address = {"subnet": values["SubnetId"]}
-        if values["PrivateIpAddress"]:
-            address["ip_address"] = values["PrivateIpAddress"]
-        native_properties: dict[str, Any] = {
-            "network": "",
-            "fixed_ips": [address],
-            **name_and_tags(values),
-        }
-        if values["GroupSet"] is not None:
-            native_properties["security_groups"] = values["GroupSet"]
-        if values["Description"]:
-            native_properties["value_specs"] = {"description": values["Description"]}
-        return native_properties
+    async def build(self, context: ResourceContext) -> str:
+        values = context.properties
+        port = await interfaces.create(
+            context.cloud,
+            await fetch(context, ids.SUBNET, values["SubnetId"]),
+            groups=values["GroupSet"] or (),
+            address=values["PrivateIpAddress"],
+            description=values["Description"],
+            tags=text_tags(values),
+            name=context.generated_name(),
+        )
+        await records.update(context.cloud, ids.INTERFACE, port["id"], delete_on_termination=False)
+        return str(port["id"])
 
-    async def create(self, context: ResourceContext) -> str:
-        """Create the port in the subnet's network."""
-        native_context = self.native_context(context)
-        network = await get_subnet_network(context, context.properties["SubnetId"])
-        native_context.properties = {**native_context.properties, "network": network}
-        return await self.native.create(native_context)
+    async def change(
+        self, context: ResourceContext, resource: JsonObject, changed: Mapping[str, Any]
+    ) -> None:
+        if "Description" in changed:
+            await interfaces.update(
+                context.cloud, resource, description=changed["Description"] or ""
+            )
+        if "GroupSet" in changed:
+            await interfaces.set_groups(context.cloud, resource, changed["GroupSet"] or ())
 
-    def map_attributes(
-        self, context: ResourceContext, native_attributes: Mapping[str, Any]
-    ) -> dict[str, Any]:
-        address = native_attributes["fixed_ips"][0]["ip_address"]
+    async def destroy(self, context: ResourceContext, resource: JsonObject) -> None:
+        await interfaces.delete(context.cloud, resource)
+
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
+        """Return the port's ID and its first address."""
+        address = (await fetch(context, ids.INTERFACE, context.id))["fixed_ips"][0]["ip_address"]
         return {"Id": context.id, "PrimaryPrivateIpAddress": address, "PrivateIpAddress": address}
 
 
-class Eip(ResourceType):
+class Eip(Mapped):
     """AWS::EC2::EIP: a floating IP, whose reference is its address."""
 
+    kind = ids.ADDRESS
     properties: ClassVar = {
         "Domain": Property(allowed=("vpc", "standard"), change=IN_PLACE),
         "InstanceId": Property(change=IN_PLACE),
@@ -415,37 +428,27 @@ class Eip(ResourceType):
     }
     attributes: ClassVar = {"AllocationId": "", "PublicIp": ""}
 
-    async def create(self, context: ResourceContext) -> str:
-        """Allocate and tag a floating IP, associating it with an instance if one is given."""
-        body = {"floating_network_id": await external_network(context)}
-        if server := context.properties["InstanceId"]:
-            body["port_id"] = (await get_port(context, server, None))["id"]
-        floating_ip_id = await context.create(f"{BASE}/floatingips", "floatingip", body)
-        if context.properties["Tags"]:
-            await _set_tags(context, f"floatingips/{floating_ip_id}")
-        return floating_ip_id
+    async def build(self, context: ResourceContext) -> str:
+        address = await addresses.allocate(context.cloud, text_tags(context.properties))
+        await self.change(context, address, context.properties)
+        return str(address["id"])
 
-    async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Update the floating IP's association and tags."""
-        if "InstanceId" in changed:
-            server = changed["InstanceId"]
-            port = (await get_port(context, server, None))["id"] if server else None
-            body = {"floatingip": {"port_id": port}}
-            await context.request("PUT", f"{BASE}/floatingips/{context.id}", body)
-        if "Tags" in changed:
-            await _set_tags(context, f"floatingips/{context.id}")
+    async def change(
+        self, context: ResourceContext, resource: JsonObject, changed: Mapping[str, Any]
+    ) -> None:
+        if changed.get("InstanceId"):
+            port = await route_tables.port_of(context.cloud, changed["InstanceId"], None)
+            await addresses.associate(context.cloud, resource, port)
+        elif "InstanceId" in changed and resource["port_id"]:
+            await addresses.disassociate(context.cloud, resource)
 
-    async def remove(self, context: ResourceContext) -> None:
-        """Release the floating IP."""
-        await context.request("DELETE", f"{BASE}/floatingips/{context.id}")
+    async def destroy(self, context: ResourceContext, resource: JsonObject) -> None:
+        await addresses.release(context.cloud, resource)
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the floating IP's ID and address."""
-        response = await context.request("GET", f"{BASE}/floatingips/{context.id}")
-        return {
-            "AllocationId": context.id,
-            "PublicIp": response["floatingip"]["floating_ip_address"],
-        }
+        address = await fetch(context, ids.ADDRESS, context.id)
+        return {"AllocationId": context.id, "PublicIp": address["floating_ip_address"]}
 
     def reference(self, row: ResourceRow) -> Any:
         """Return the IP address."""
@@ -465,21 +468,15 @@ class EipAssociation(ResourceType):
 
     async def create(self, context: ResourceContext) -> str:
         """Associate the floating IP with the instance or interface."""
-        values = context.properties
-        address = values["AllocationId"] or await self._floating_ip_id(context)
-        port = await get_port(context, values["InstanceId"], values["NetworkInterfaceId"])
-        body = {"floatingip": {"port_id": port["id"]}}
-        await context.request("PUT", f"{BASE}/floatingips/{quote(address, safe='')}", body)
-        context.data |= {"address": address, "port": port["id"]}
+        cloud, values = context.cloud, context.properties
+        if values["AllocationId"]:
+            address = await fetch(context, ids.ADDRESS, values["AllocationId"])
+        else:
+            address = await addresses.by_public_ip(cloud, values["EIP"] or "")
+        port = await route_tables.port_of(cloud, values["InstanceId"], values["NetworkInterfaceId"])
+        await addresses.associate(cloud, address, port)
+        context.data |= {"address": address["id"], "port": port["id"]}
         return str(context.row["id"])
-
-    async def _floating_ip_id(self, context: ResourceContext) -> str:
-        address = context.properties["EIP"]
-        path = f"{BASE}/floatingips?floating_ip_address={quote(str(address), safe='')}"
-        matches = await context.get(path, "floatingips") if address else []
-        if not matches:
-            raise NotFound("NotFound", f"there is no address {str(address)[:80]}")
-        return str(matches[0]["id"])
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Associate the requested address and port, and disassociate a previous address."""
@@ -490,9 +487,9 @@ class EipAssociation(ResourceType):
 
     async def remove(self, context: ResourceContext) -> None:
         """Disassociate the floating IP if it still points to this port."""
-        path = f"{BASE}/floatingips/{context.data['address']}"
-        if (await context.get(path, "floatingip"))["port_id"] == context.data["port"]:
-            await context.request("PUT", path, {"floatingip": {"port_id": None}})
+        address = await fetch(context, ids.ADDRESS, context.data["address"])
+        if address["port_id"] == context.data["port"]:
+            await addresses.disassociate(context.cloud, address)
 
 
 RESOURCE_TYPES: dict[str, ResourceType] = {
@@ -500,9 +497,10 @@ RESOURCE_TYPES: dict[str, ResourceType] = {
     SUBNET: Subnet(),
     GATEWAY: InternetGateway(),
     ROUTE_TABLE: RouteTable(),
-    "AWS::EC2::VPCGatewayAttachment": VpcGatewayAttachment(),
-    "AWS::EC2::SubnetRouteTableAssociation": SubnetRouteTableAssociation(),
-    "AWS::EC2::Route": Route(),
+    ATTACHMENT: VpcGatewayAttachment(),
+    ASSOCIATION: SubnetRouteTableAssociation(),
+    ROUTE: Route(),
+    "AWS::EC2::NatGateway": NatGateway(),
     "AWS::EC2::SecurityGroup": SecurityGroup(),
     "AWS::EC2::SecurityGroupIngress": SecurityGroupIngress(),
     "AWS::EC2::SecurityGroupEgress": SecurityGroupEgress(),

@@ -12,11 +12,10 @@ from urllib.parse import quote
 
 from core.errors import Conflict, NotFound
 from core.json_types import JsonObject
-from ec2d.mapping import block_devices
-from stackd.resources.amazon_network import external_network
+from ec2d.mapping import block_devices, ids, interfaces, resources, security_groups
+from ec2d.mapping.addresses import assign_automatic, associate
 from stackd.resources.base import ResourceContext
 from stackd.resources.network import BASE as NETWORKS
-from stackd.resources.network import resolve_security_group
 from stackd.resources.volume import MULTIATTACH_VERSION, SERVERS, Volume
 
 Entries = Sequence[Mapping[str, Any]]
@@ -99,8 +98,10 @@ async def _volume(context: ResourceContext, volume_id: str) -> JsonObject:
 
 async def set_security_groups(context: ResourceContext, names: Sequence[str]) -> None:
     """Give all ports of the instance exactly these security groups (names or IDs)."""
-    requested = {await resolve_security_group(context, name) for name in names}
     ports = await context.get(f"{NETWORKS}/ports?device_id={context.id}", "ports")
+    if not ports:
+        return
+    requested = set(await security_groups.resolve_all(context.cloud, names, ports[0]["network_id"]))
     current = {group_id for port in ports for group_id in port["security_groups"]}
     for action, group_ids in (("add", requested), ("remove", current - requested)):
         for group_id in sorted(group_ids):
@@ -110,18 +111,12 @@ async def set_security_groups(context: ResourceContext, names: Sequence[str]) ->
 
 async def update_port(context: ResourceContext, port_id: str, interface: Mapping[str, Any]) -> None:
     """Apply `GroupSet` and `AssociatePublicIpAddress` to a port that the instance keeps."""
-    groups = [
-        await resolve_security_group(context, name)
-        for name in interface.get("GroupSet") or ["default"]
-    ]
-    await context.request(
-        "PUT", f"{NETWORKS}/ports/{port_id}", {"port": {"security_groups": groups}}
-    )
+    port = await resources.fetch(context.cloud, ids.INTERFACE, port_id)
+    await interfaces.set_groups(context.cloud, port, interface.get("GroupSet") or ())
     is_public = str(interface.get("AssociatePublicIpAddress")).lower()
     addresses = await _floating_ips(context, port_id)
     if is_public == "true" and not addresses:
-        body = {"floating_network_id": await external_network(context), "port_id": port_id}
-        address = await context.create(f"{NETWORKS}/floatingips", "floatingip", body)
+        address = await assign_automatic(context.cloud, port, requested=True)
         context.data["addresses"] = [*context.data["addresses"], address]
     elif is_public == "false":
         await _release_instance_addresses(context, addresses)
@@ -139,8 +134,8 @@ async def move_floating_ips(
         elastic = [address for address in addresses if address not in context.data["addresses"]]
         await _release_instance_addresses(context, addresses)
         for address in elastic if ports else ():
-            body = {"floatingip": {"port_id": ports[0]}}
-            await context.request("PUT", f"{NETWORKS}/floatingips/{address}", body)
+            port = await resources.fetch(context.cloud, ids.INTERFACE, ports[0])
+            await associate(context.cloud, {"id": address}, port)
 
 
 async def _floating_ips(context: ResourceContext, port_id: str) -> list[str]:

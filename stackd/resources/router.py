@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 from urllib.parse import quote
 
 from core.errors import NotFound
-from stackd.resources.amazon_network import external_network
+from ec2d.mapping.vpcs import external_network
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -381,7 +381,7 @@ class ServerFloatingIP(FloatingIP):
 
         `pool` names an external network and defaults to the first one in the cloud.
         """
-        pool = properties["pool"] or await external_network(context)
+        pool = properties["pool"] or await external_network(context.cloud)
         return {"floating_network_id": await self.resolve_network(context, pool)}
 
 
