@@ -281,7 +281,9 @@ ACTIONS = {
     "CreateNatGateway": Action(
         create_nat_gateway, "SubnetId AllocationId TagSpecifications ConnectivityType=public"
     ),
-    "DescribeNatGateways": Action(describe_nat_gateways, f"NatGatewayIds Filter {LISTING}"),
+    "DescribeNatGateways": Action(
+        describe_nat_gateways, "NatGatewayIds Filter MaxResults NextToken"
+    ),
     "DeleteNatGateway": Action(delete_nat_gateway, "NatGatewayId"),
     "CreateRouteTable": Action(create_route_table, "VpcId TagSpecifications"),
     "DescribeRouteTables": Action(describe_route_tables, f"RouteTableIds {LISTING}"),

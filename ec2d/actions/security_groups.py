@@ -279,7 +279,7 @@ def _paths(prefix: str, members: str) -> str:
 
 PORTS = "IpProtocol FromPort ToPort"
 PAIRS = _paths("UserIdGroupPairs", "GroupId GroupName UserId Description")
-PERMISSIONS = "GroupId GroupName " + _paths("IpPermissions", f"{PORTS} IpRanges Ipv6Ranges {PAIRS}")
+PERMISSIONS = "GroupId " + _paths("IpPermissions", f"{PORTS} IpRanges Ipv6Ranges {PAIRS}")
 SHORTHAND = f"{PORTS} CidrIp SourceSecurityGroupName"
 RULE_CHANGE = _paths(
     "SecurityGroupRules.SecurityGroupRule",
@@ -299,7 +299,12 @@ ACTIONS = {
     ),
     **{
         f"{name}{direction.capitalize()}": Action(
-            partial(handler, direction), f"{PERMISSIONS} {parameters}"
+            partial(handler, direction),
+            # The actions that authorize and revoke egress have no `GroupName`.
+            f"{PERMISSIONS} {parameters}"
+            + (
+                "" if direction == "egress" and handler is not update_descriptions else " GroupName"
+            ),
         )
         for direction in MEMBERS
         for name, handler, parameters in (

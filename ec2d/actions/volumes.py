@@ -224,10 +224,12 @@ async def delete_volume(request: Ec2Request) -> None:
     volume_id = EBS_VOLUME.ec2_id(volume["id"])
     if volume["status"] in {"reserved", "attaching", "in-use", "detaching"}:
         raise Refused("VolumeInUse", f"Volume {volume_id} is currently attached")
-    if await cloud.get(f"{SNAPSHOT.collection}?volume_id={volume['id']}", "snapshots"):
+    snapshots = await cloud.list(f"{SNAPSHOT.collection}?volume_id={volume['id']}", "snapshots")
+    if any(snapshot["status"] != "deleting" for snapshot in snapshots):
         raise Refused("VolumeInUse", f"Volume {volume_id} has snapshots. Delete them first.")
     if volume["status"] != "deleting":
-        await cloud.request("DELETE", f"{EBS_VOLUME.collection}/{volume['id']}")
+        # `cascade` covers only the snapshots that EC2 already reports as deleted.
+        await cloud.request("DELETE", f"{EBS_VOLUME.collection}/{volume['id']}?cascade=true")
 
 
 def _snapshot(

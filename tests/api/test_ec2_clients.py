@@ -171,7 +171,6 @@ def test_boto3_instance_lifecycle(cloud: RunningCloud, tmp_path: Path) -> None:
     ec2.release_address(AllocationId=allocation["AllocationId"])
     ec2.deregister_image(ImageId=image)
     ec2.delete_snapshot(SnapshotId=snapshot)
-    wait_until(lambda: not ec2.describe_snapshots(OwnerIds=["self"])["Snapshots"])
     ec2.delete_volume(VolumeId=volume)
     wait(ec2, "volume_deleted", VolumeIds=[volume])
     ec2.delete_key_pair(KeyName="boto")

@@ -158,7 +158,6 @@ def test_volumes_keep_their_device_names(site: OrchestrationHarness, ec2: Any) -
     assert ec2.describe_snapshots()["Snapshots"][0]["State"] == "completed"
     assert error_code(ec2.delete_volume, VolumeId=volume) == "VolumeInUse"
     ec2.delete_snapshot(SnapshotId=snapshot)
-    site.run_until_idle()
     ec2.delete_volume(VolumeId=volume)
     site.run_until_idle()
     assert error_code(ec2.describe_volumes, VolumeIds=[volume]) == "InvalidVolume.NotFound"

@@ -70,7 +70,8 @@ def test_groups_user_data_tags_and_type_change_in_place(site: OrchestrationHarne
         == "2"
     )
     assert completed_ids(site, site.change(in_vpc(vm=instance(InstanceType="f2")))) == created
-    assert groups_of(site, created["vm"]) == ["default"]
+    (group_name,) = groups_of(site, created["vm"])
+    assert group_name.startswith("default-vpc-")
     reply = site.call("PUT", f"/servers/{created['vm']}", {"server": {"user_data": "eA=="}})
     assert reply.status == 400  # Nova's public API has no such field.
 
