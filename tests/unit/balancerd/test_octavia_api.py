@@ -13,10 +13,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from balancerd.app import delete_project_data
+from balancerd.app import delete_project_data, routes_of
 from balancerd.db import operating
 from balancerd.tables import metadata, tree
 from core.sql import rows
+from tests.support.api_fuzzer import ApiFuzzer
 from tests.support.balancer_harness import BalancerHarness
 from tests.support.network_harness import PROJECTS, Item
 
@@ -289,3 +290,20 @@ def test_listener_keeps_a_copy_of_a_readable_certificate(site: BalancerHarness) 
         return site.service.secrets.unseal(listener["id"], row["sealed"]).chain_pem
 
     assert "BEGIN CERTIFICATE" in site.network.run(stored_chain())
+
+
+def test_fuzzed_requests_cause_no_server_error(site: BalancerHarness) -> None:
+    paths = paths_of(site.balancer(**POPULATED))
+    creation = {"loadbalancer": {"vip_subnet_id": site.subnet["id"], **POPULATED}}
+    templates: list[Any] = [("POST", "/v2/lbaas/loadbalancers", creation)] * 7
+    templates += [("PUT", f"/v2/lbaas/{path}", {key: {"tags": []}}) for key, path in paths.items()]
+    routes = [route for route in routes_of(site.service) if route.path.startswith("/v2/lbaas")]
+    fuzzer = ApiFuzzer(5, routes, templates)
+    site.change("PUT", f"quotas/{PROJECTS['admin']}", {"quota": {"loadbalancer": -1}}, who="admin")
+    for _ in range(100):
+        method, path, body = fuzzer.request()
+        reply = site.call(method, f"/load-balancer{path}", body, who="admin")
+        assert reply.status < 500, (method, path, body)
+        fuzzer.learn(reply.body)
+        if reply.status < 300 and method != "GET":
+            site.settle()
