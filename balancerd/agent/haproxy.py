@@ -15,6 +15,7 @@ import pwd
 import shutil
 import signal
 import socket
+import subprocess
 from pathlib import Path
 
 import msgspec
@@ -171,7 +172,8 @@ class HaProxy:
                 self._write(name, text.encode())
             options = ["-f", str(self._directory / CONFIG), "-p", str(self._directory / PID)]
             options += ["-D", "-m", str(MEMORY_MIB), *handover]
-            result = await command.run(*netns.command_in_namespace(self.space, "haproxy", *options))
+            arguments = netns.command_in_namespace(self.space, "haproxy", *options)
+            result = await self._env.offload(lambda: _start_daemon(*arguments))
             if result.status:
                 alerts = [line for line in result.errors.splitlines() if "[ALERT]" in line]
                 reason = " ".join(line.partition(" : ")[2] for line in alerts) or result.errors
@@ -226,6 +228,28 @@ class HaProxy:
         await self._stop()
         if self._directory.exists():
             shutil.rmtree(self._directory)
+
+
+def _start_daemon(*arguments: str) -> command.CommandResult:
+    """Run a command that forks a daemon, and return when the command itself exits.
+
+    `command.run` would wait for the daemon: uvloop leaves extra copies of the output pipes in its
+    children, and HAProxy closes only its standard streams.
+    """
+    try:
+        result = subprocess.run(  # noqa: S603
+            arguments,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            env={"PATH": command.PATH, "LC_ALL": "C"},
+            start_new_session=True,
+            timeout=command.TIMEOUT_S,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        raise Unavailable("Slow", f"HAProxy did not start within {command.TIMEOUT_S:g} s") from None
+    errors = result.stderr.decode("utf-8", "replace").strip()
+    return command.CommandResult(result.returncode, result.stdout, errors)
 
 
 def _monitored_servers(state: str, balancer: Balancer) -> str:
