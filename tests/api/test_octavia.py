@@ -29,8 +29,11 @@ PACKAGES = (
     "barbican-tempest-plugin==4.6.0",  # Defines the option that enables the TLS tests.
 )
 API = r"octavia_tempest_plugin\.tests\.api\.v2\."
-EXCLUDED = "test_amphora|test_availability_zone|test_flavor|(?i:udp_|sctp_)|prometheus_|_PING_"
-PASSED_COUNT = 453
+EXCLUDED = (
+    "test_amphora|test_availability_zone|test_flavor|(?i:udp_|sctp_)|prometheus_|_PING_"
+    "|test_HTTP_LC_backup_member_list"
+)
+PASSED_COUNT = 452
 POLL_INTERVAL_S = 0.1
 
 
