@@ -20,6 +20,7 @@ from computed.guest.metadata import MetadataInputs
 from computed.service import Service as ComputeService
 from computed.tables.server import ServerRow, server
 from core.api.call import ApiRequest, ApiResponse
+from core.auth.identity_wire import KeyReply
 from core.errors import Corrupt
 from core.json_types import JsonObject
 from core.sql import rows
@@ -39,6 +40,15 @@ TOKEN_TTL_S_MAX = 21_600
 SESSION_S, RENEW_BEFORE_S = 6 * 3600, 3600
 SESSIONS_MAX = 4096  # The size of the cache in one API process.
 S3_ENDPOINT = "http://169.254.169.254"  # See `networkd.agent.s3_relay`.
+
+
+def server_of(key: KeyReply) -> str:
+    """Return the UUID of the server to which a temporary key was issued, or "" for any other key.
+
+    The session's name does not prove this, because the caller of AssumeRole chooses it.
+    """
+    is_instance = key.parent is not None and key.parent.user_id == PRINCIPAL
+    return key.identity.access_key.partition("/")[0] if is_instance else ""
 
 
 def _reply(status: int, body: bytes, *headers: tuple[str, str]) -> ApiResponse:

@@ -10,7 +10,7 @@ from core.api.query_protocol import QueryFault, invalid
 from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
-from ec2d.mapping.ids import INSTANCE
+from ec2d.instance_metadata import server_of
 from stackd.cloudformation import view
 from stackd.cloudformation.backend import find_stack
 from stackd.cloudformation.params import Params
@@ -41,10 +41,9 @@ def access_denied(action: str) -> QueryFault:
 
 async def _contains_caller(db: Connection, call: ApiRequest, stack_id: str) -> bool:
     """Return True if the caller is an instance of a stack or of its nested stacks."""
-    instance_id, columns = call.identity.user_name.rpartition("/")[2], stacks.RESOURCES.c
+    server_id, columns = server_of(call.request.context[SIGNER]), stacks.RESOURCES.c
     statement = sa.select(columns.physical_id).where(columns.stack_id.in_(stacks.tree(stack_id)))
-    physical_ids = await rows.fetch_values(db, statement)
-    return any(each and INSTANCE.ec2_id(each) == instance_id for each in physical_ids)
+    return bool(server_id) and server_id in await rows.fetch_values(db, statement)
 
 
 async def signal_resource(service: Service, call: ApiRequest, params: Params) -> None:

@@ -37,7 +37,7 @@ def test_a_service_imports_only_the_services_that_it_requires(entry: ServiceEntr
 
 
 def test_disabling_a_required_service_names_all_dependents() -> None:
-    with pytest.raises(Refused, match="--without compute-api .*--without orchestration"):
+    with pytest.raises(Refused, match=r"--without compute-api .*--without orchestration"):
         enabled_services({"network"})
     with pytest.raises(Refused, match="cannot disable identity"):
         enabled_services({"identity"})

@@ -54,6 +54,7 @@ class Guest:
         reply = self.site.run(self.proxy._handle("", asyncio.Semaphore(), request))
         return SimpleNamespace(
             status_code=reply.status,
+            url=request.path,
             content=reply.body,
             text=reply.body.decode(),
             hop_limit=request.context.get(HOP_LIMIT),

@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 import pytest
 
 from core.auth.identity import Identity
+from ec2d.instance_metadata import PRINCIPAL
 from ec2d.mapping.ids import INSTANCE
 from tests.support.compute_harness import IMAGE, PROJECTS
 from tests.support.orchestration_harness import OrchestrationHarness
@@ -76,11 +77,16 @@ def test_failure_signal_rolls_back_without_waiting_for_others(site: Orchestratio
 def test_only_an_instance_of_the_stack_signals_and_a_replacement_waits_again(
     site: OrchestrationHarness,
 ) -> None:
-    def call_as(instance_id: str, action: str = "SignalResource") -> int:
+    def call_as(server_id: str, action: str = "SignalResource", issuer: str = PRINCIPAL) -> int:
+        instance_id = INSTANCE.ec2_id(server_id)
         identity = Identity(
-            user_id="r", user_name=f"web/{instance_id}", project_id=PROJECTS["demo"]
+            user_id="r",
+            user_name=f"web/{instance_id}",
+            project_id=PROJECTS["demo"],
+            access_key=f"{server_id}/grant",
         )
-        site.signers["role"] = ("secret", identity, ((),), "/web")  # type: ignore[assignment]
+        parent = Identity(user_id=issuer)
+        site.signers["role"] = ("secret", identity, ((),), "/web", "", 0, parent)  # type: ignore[assignment]
         fields = {"Action": action, "StackName": "one", "LogicalResourceId": "Vm"}
         fields |= {"UniqueId": instance_id, "Status": "SUCCESS", "ContentType": "JSON"}
         return send_signed(site, "role", "secret", urlencode(fields).encode())
@@ -88,8 +94,9 @@ def test_only_an_instance_of_the_stack_signals_and_a_replacement_waits_again(
     submit(site, "CreateStack", Vm=signalled(aws_resource("AWS::EC2::Instance", **LAUNCH)))
     server = site.resources()["Vm"]["physical_resource_id"]
     assert status_of(site) == "CREATE_IN_PROGRESS"
-    assert call_as("i-" + "0" * 17) == call_as(INSTANCE.ec2_id(server), "DeleteStack") == 403
-    assert call_as(INSTANCE.ec2_id(server)) == 200
+    assert call_as("0" * 32) == call_as(server, "DeleteStack") == 403
+    assert call_as(server, issuer="a user who chose the session's name") == 403
+    assert call_as(server) == 200
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
 
     moved = aws_resource("AWS::EC2::Instance", **LAUNCH, AvailabilityZone="nova")
