@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from core.errors import NotFound, Refused
@@ -214,6 +215,15 @@ def test_unusable_certificates_are_refused(demo: Client) -> None:
     weak = self_signed("weak", ec.SECP224R1)
     with pytest.raises(Refused, match="keys must be"):
         parse_certificate(weak.chain.encode(), weak.key.encode())
+
+
+def test_slow_key_is_refused_without_loading_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    # The start of a DSA key in PKCS#8. With a modulus of 20,000 bits, loading one took 4 s.
+    start = base64.b64encode(bytes.fromhex("30821000020100301006072a8648ce380401"))
+    key = b"-----BEGIN PRIVATE KEY-----\n%b\n-----END PRIVATE KEY-----\n" % start
+    monkeypatch.delattr(serialization, "load_pem_private_key")
+    with pytest.raises(Refused, match="keys must be"):
+        parse_certificate(SERVER.chain.encode(), key + SERVER.key.encode())
 
 
 def test_slow_bundle_is_interrupted(demo: Client, monkeypatch: pytest.MonkeyPatch) -> None:
