@@ -25,7 +25,7 @@ from networkd.contract import (
     BALANCER_OWNERS,
     BALANCER_PREFIX,
 )
-from networkd.db import networks, ports
+from networkd.db import networks, ports, quotas
 from networkd.fault import in_use
 from networkd.hostsync import agent_scheduler
 from networkd.hostsync.invalidation import changing
@@ -76,7 +76,8 @@ class BalancerPortAPI:
         Without groups, they have no port security, and the listeners filter the clients.
 
         Raises:
-            Fault: 409 if the subnets overlap or are too many, or if one has no free address.
+            Fault: 409 if the subnets overlap or are too many, if one has no free address, or if the
+                project's port quota is used up.
         """
         existing = await self.ports_of(db, balancer_id)
         addresses = await ports.get_addresses(db, [row["id"] for row in existing])
@@ -152,6 +153,7 @@ class BalancerPortAPI:
             for subnet in subnets
             if subnet["id"] in missing
         ]
+        await quotas.check(db, vip["project_id"], "port", len(requests))
         return [(await ports.create(db, self.service, request))[0] for request in requests]
 
     async def _update(self, db: Connection, row: PortRow, changes: Partial[PortValues]) -> None:

@@ -30,7 +30,10 @@ def check_owner(context: RequestContext, device_owner: str) -> None:
 async def check_update(
     db: Connection, context: RequestContext, row: PortRow, changes: JsonObject
 ) -> None:
-    """Raise a 409 fault if a client changes the device, host or addresses of a balancer's port."""
+    """Raise a 409 fault if a client changes an attribute that the port's load balancer sets.
+
+    The next change of the load balancer would otherwise remove the client's security groups.
+    """
     if not is_protected(context, row["device_owner"]):
         check_owner(context, changes.get("device_owner", ""))
         return
@@ -40,11 +43,18 @@ async def check_update(
         "binding:host_id": row["host"],
         "mac_address": row["mac_address"],
         "fixed_ips": ports.fixed_ips_of(await ports.addresses_of(db, row["id"])),
+        "port_security_enabled": row["port_security_enabled"],
+        "allowed_address_pairs": row["allowed_address_pairs"],
+        "security_groups": (await ports.get_group_ids(db, [row["id"]])).get(row["id"], []),
     }
+    if "security_groups" in changes:
+        changes = {**changes, "security_groups": sorted(changes["security_groups"])}
     for name, value in fixed.items():
         if changes.get(name, value) != value:
             raise in_use(
                 "ServicePortInUse",
                 f"Cannot change {name} of port {row['id']}, because the port belongs to load "
-                f"balancer {row['device_id']}.",
+                f"balancer {row['device_id']}."
+                + " Set the load balancer's vip_sg_ids instead."
+                * ("security" in name),
             )

@@ -7,7 +7,7 @@ allows new connections only to the attached subnets and to the subnets behind th
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address, ip_network
 
 from networkd.contract import BALANCER_OWNER, Network, Port, Subnet
@@ -27,6 +27,7 @@ SETTINGS = network.SETTINGS | {
 LINK_LOCAL = ("169.254.0.0/16", "fe80::/10")
 DEFAULT_ROUTES = {4: "0.0.0.0/0", 6: "::/0"}
 OUTPUT_CHAIN = """chain output { type filter hook output priority 0; policy accept;
+  jump sources
   tcp flags & (syn | ack) == syn goto members
   meta l4proto != { tcp, icmp, ipv6-icmp } drop
 }"""
@@ -40,6 +41,7 @@ def namespace(
     addresses: dict[str, frozenset[str]] = {}
     attached: dict[str, tuple[Subnet, str]] = {}  # Each subnet and its interface, by CIDR.
     denied = list(LINK_LOCAL)
+    foreign: list[str] = []  # The interfaces in other projects' networks.
     # The VIP port is first, so it takes priority for subnets and routes.
     for port in sorted(ports, key=lambda port: (port.owner != BALANCER_OWNER, port.id)):
         net, device = networks[port.network_id], names.namespace_veth(port.id)
@@ -59,6 +61,8 @@ def namespace(
             if attached.setdefault(values.cidr(subnet.cidr), (subnet, device))[1] == device:
                 prefixed = f"{fixed_ip.address}/{values.length(subnet.cidr)}"
                 addresses[device] |= {values.interface(prefixed)}
+        if net.project_id != port.project_id:
+            foreign.append(device)
         if net.kind == "flat":  # The gateway of a physical network may be a host.
             gateways = (subnet.gateway for subnet in net.subnets)
             denied += filter(None, (*gateways, *net.peers, config.tunnel_address))
@@ -75,7 +79,7 @@ def namespace(
         addresses=addresses,
         paths=frozenset(paths.values()),
         settings=SETTINGS,
-        tables=(_firewall([*attached, *routed], denied),),
+        tables=(_firewall([*attached, *routed], denied, _source_rules(addresses, foreign)),),
     )
 
 
@@ -92,8 +96,21 @@ def _paths(subnet: Subnet, device: str) -> Iterator[Path]:
             yield Path(values.cidr(destination), gateway, device, on_link=is_off_subnet)
 
 
-def _firewall(allowed: Sequence[str], denied: Sequence[str]) -> Table:
-    lines = ["chain members {", 'oifname "lo" drop']
+def _source_rules(addresses: Mapping[str, frozenset[str]], devices: Sequence[str]) -> Iterator[str]:
+    """Yield rules that stop each of `devices` from sending with another interface's address.
+
+    The ports may lack port security. The owner could otherwise spoof an address of its choice on a
+    shared network, by sending an echo request with a forged source to the VIP.
+    """
+    for device in devices:
+        others = {item for name in addresses.keys() - {device} for item in addresses[name]}
+        for version, header in ((4, "ip"), (6, "ip6")):
+            if merged := values.collapsed((item.partition("/")[0] for item in others), version):
+                yield f'oifname "{device}" {header} saddr {nft_operand(merged)} drop'
+
+
+def _firewall(allowed: Sequence[str], denied: Sequence[str], source_rules: Iterable[str]) -> Table:
+    lines = ["chain sources {", *source_rules, "}", "chain members {", 'oifname "lo" drop']
     for cidrs, verdict in ((denied, "drop"), (allowed, "accept")):
         for version, header in ((4, "ip"), (6, "ip6")):
             if merged := values.collapsed(cidrs, version):
