@@ -12,6 +12,7 @@ import contextlib
 import csv
 import os
 import pwd
+import re
 import shutil
 import signal
 import socket
@@ -172,7 +173,9 @@ class HaProxy:
                 self._write(name, text.encode())
             options = ["-f", str(self._directory / CONFIG), "-p", str(self._directory / PID)]
             options += ["-D", "-m", str(MEMORY_MIB), *handover]
-            arguments = netns.command_in_namespace(self.space, "haproxy", *options)
+            # If the host runs out of memory, the kernel ends HAProxy before guests and daemons.
+            program = "choom", "-n", "1000", "--", "haproxy"
+            arguments = netns.command_in_namespace(self.space, *program, *options)
             result = await self._env.offload(lambda: _start_daemon(*arguments))
             if result.status:
                 alerts = [line for line in result.errors.splitlines() if "[ALERT]" in line]
@@ -189,12 +192,15 @@ class HaProxy:
             reader, writer = await asyncio.open_unix_connection(self._directory / SOCKET)
             with contextlib.closing(writer):
                 writer.write(f"{text}\n".encode())
-                return (await reader.read()).decode()
+                # Statistics include the reason phrase of a member's response, which is any bytes.
+                return re.sub(rb"[^\n -~]", b"?", await reader.read()).decode()
 
     async def observe(self) -> None:
         """Update `health` and the statistics. Raise OSError if HAProxy does not answer."""
         record, pid = self.record, self.pid()
         lines = (await self._query("show stat -1 5 -1")).splitlines() if pid else []
+        if pid and lines[-1:] != [""]:
+            raise ConnectionResetError("the statistics are incomplete")
         before = record.counters
         if pid != record.counted_pid:
             record.base, record.counted_pid = before, pid

@@ -97,14 +97,21 @@ class Balancers:
     async def _reconcile(self, plan: Plan) -> None:
         for key in self._desired.keys() - self._running.keys():
             self._running[key] = HaProxy(self._agent.env, self._agent.host_space, key)
-        for key, process in list(self._running.items()):
+        # Concurrently, so that the timeouts of one project's busy processes do not add up.
+        await asyncio.gather(*(self._reconcile_or_remove(key, plan) for key in self._running))
+        self._update_metrics()
+
+    async def _reconcile_or_remove(self, key: str, plan: Plan) -> None:
+        process = self._running[key]
+        try:
             if process.space in plan.spaces:
                 await self._reconcile_one(key, process, plan)
             else:
                 await process.remove()
                 for by_id in (self._running, self._failures, self._statuses, self._reported):
                     by_id.pop(key, None)
-        self._update_metrics()
+        except Exception:  # One load balancer must not stop the host's network agent.
+            log.exception("load balancer %s: failed to reconcile", key)
 
     async def _reconcile_one(self, key: str, process: HaProxy, plan: Plan) -> None:
         now, desired = asyncio.get_running_loop().time(), self._desired.get(key)
