@@ -54,7 +54,8 @@ def _check_codes(text: str) -> None:
 def check_regex(text: str) -> None:
     """Raise ValueError unless the text is a regular expression."""
     try:
-        re.compile(text)
+        # HAProxy matches bytes. Unicode ranges would also take up to 0.2 s to compile.
+        re.compile(text.encode())
     except (re.error, OverflowError) as error:
         raise ValueError(f"Unable to parse regular expression: {error}") from None
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from collections import Counter
 from collections.abc import Mapping
 
 from balancerd.api import checks
@@ -40,6 +41,9 @@ from core.sql.database import Connection
 from secretd.secret_api import TlsCertificate
 
 RULES_PER_POLICY_MAX = 50
+CREATIONS_MAX = 1200  # In one request, which holds the database's write lock.
+# In one load balancer. HAProxy has a copy of a pool or certificate for each listener that uses it.
+SERVERS_MAX, CERTIFICATES_MAX = 2000, 100
 
 
 class Editor:
@@ -60,6 +64,9 @@ class Editor:
         self._rows: dict[Kind, dict[str, Row]] = {kind: {} for kind in KINDS}
         self._new_pools: dict[str, Row] = {}  # By name.
         self._balancer: Row = {}
+        self._creations = 0
+        self._endpoints: set[tuple[str, object]] = set()  # Each member's pool ID and endpoint.
+        self._moved: dict[str, Row] = {}  # The policies whose new position is not stored yet.
 
     async def load(self, balancer_id: str, target: Kind) -> None:
         """Read a tree in order to change a resource of the type `target`; 409 if it is pending."""
@@ -68,6 +75,7 @@ class Editor:
             stored = await rows.filter_in(self._db, kind.table, column, [balancer_id])
             self._rows[kind] = {row["id"]: row for row in stored}
         self._balancer = self._rows[BALANCER][balancer_id]
+        self._endpoints = {(row["pool_id"], _endpoint(row)) for row in self.select(MEMBER)}
         if (status := self._balancer["provisioning_status"]) in PENDING:
             raise conflict(
                 f"Invalid state {status} of loadbalancer resource {balancer_id}"
@@ -76,7 +84,11 @@ class Editor:
             )
 
     async def finish(self) -> None:
-        """Check the quotas, and start the change on the load balancer's host."""
+        """Check the limits and quotas, and start the change on the load balancer's host."""
+        if self._balancer["provisioning_status"] != PENDING_DELETE:
+            self._check_servers()
+        for row in self._moved.values():
+            await self._write(L7POLICY, row, position=row["position"])
         project_id = self._balancer["project_id"]
         for kind in KINDS:
             added = len(self.select(kind, provisioning_status=PENDING_CREATE))
@@ -92,6 +104,16 @@ class Editor:
             self._db, self._service, stored, status if status in PENDING else PENDING_UPDATE
         )
 
+    def _check_servers(self) -> None:
+        links = {(row["id"], row["default_pool_id"]) for row in self.select(LISTENER)}
+        links |= {(row["listener_id"], row["redirect_pool_id"]) for row in self.select(L7POLICY)}
+        sizes = Counter(row["pool_id"] for row in self.select(MEMBER))
+        if sum(sizes[pool_id] for _, pool_id in links) > SERVERS_MAX:
+            raise conflict(
+                f"A load balancer can have at most {SERVERS_MAX} members. A member counts once for "
+                "each listener that uses its pool."
+            )
+
     def _count_deleted(self, kind: Kind) -> int:
         return len(self._rows[kind]) - len(self.select(kind))
 
@@ -106,8 +128,7 @@ class Editor:
         return [
             row
             for row in self._rows[kind].values()
-            if row["provisioning_status"] != PENDING_DELETE
-            and all(row[name] == value for name, value in columns.items())
+            if row["provisioning_status"] != PENDING_DELETE and columns.items() <= row.items()
         ]
 
     async def create(self, kind: Kind, values: Row) -> Row:
@@ -115,6 +136,9 @@ class Editor:
 
         `values` includes the ID of the parent. For a load balancer, it includes the project ID.
         """
+        self._creations += 1
+        if self._creations > CREATIONS_MAX:
+            raise invalid(f"A request may create at most {CREATIONS_MAX} resources.")
         values = {name: value for name, value in values.items() if value is not None}
         project_id = self._balancer.get("project_id") or values["project_id"]
         if {values.get(name) or project_id for name in ("project_id", "tenant_id")} != {project_id}:
@@ -188,12 +212,13 @@ class Editor:
         if kind is POOL and (policies := self.select(L7POLICY, redirect_pool_id=row["id"])):
             raise conflict(f"Pool {row['id']} is in use by L7 policy {policies[0]['id']}")
         await self._mark_pending(kind, row)
-        for child in CHILDREN.get(kind, ()):
+        # A load balancer is deleted in this transaction, together with the rows below it.
+        for child in () if kind is BALANCER else CHILDREN.get(kind, ()):
             for child_row in self.select(child, **{f"{kind.name}_id": row["id"]}):
                 await self.delete(child, child_row)
         await self._write(kind, row, provisioning_status=PENDING_DELETE)
         if kind is L7POLICY:
-            await self._renumber(row)
+            self._renumber(row)
 
     async def replace_members(self, pool_id: str, members: list[Row], *, keep_others: bool) -> None:
         """Create or update members by address and port, and delete the pool's other members."""
@@ -226,12 +251,12 @@ class Editor:
         ):
             raise conflict(f"Too many rules on L7 policy {row['l7policy_id']}")
         if kind is MEMBER:
-            same_port = self.select(MEMBER, pool_id=row["pool_id"], protocol_port=port)
-            if _endpoint(row) in map(_endpoint, same_port):
+            if (key := (row["pool_id"], _endpoint(row))) in self._endpoints:
                 raise conflict(
                     f"Another member on this pool is already using ip {row['address']} on "
                     f"protocol_port {port}"
                 )
+            self._endpoints.add(key)
             if row["subnet_id"] and not await self._service.networks.usable_network_of(
                 self._db, self._call, row["subnet_id"], row["project_id"]
             ):
@@ -271,8 +296,14 @@ class Editor:
     async def _after_write(self, kind: Kind, row: Row, values: Row) -> None:
         await self._mark_pending(kind, row)
         if kind is L7POLICY:
-            await self._renumber(row)
+            self._renumber(row)
         elif kind is LISTENER and row["protocol"] == "TERMINATED_HTTPS":
+            used = map(checks.certificate_references, self.select(LISTENER))
+            if sum(len(set(references)) for references in used) > CERTIFICATES_MAX:
+                raise conflict(
+                    f"A load balancer can have at most {CERTIFICATES_MAX} certificates. A "
+                    "certificate counts once for each listener that uses it."
+                )
             requested, column = set(checks.certificate_references(values)), certificate.c.reference
             unchanged = sorted(set(checks.certificate_references(row)) - requested)
             await rows.delete(
@@ -289,7 +320,7 @@ class Editor:
                     {"listener_id": row["id"], "reference": reference, "sealed": sealed},
                 )
 
-    async def _renumber(self, policy: Row) -> None:
+    def _renumber(self, policy: Row) -> None:
         """Give a listener's policies the positions from 1, with `policy` at its own position."""
         others = self.select(L7POLICY, listener_id=policy["listener_id"])
         ordered = sorted(
@@ -299,7 +330,8 @@ class Editor:
             ordered.insert(policy["position"] - 1, policy)
         for position, row in enumerate(ordered, 1):
             if row["position"] != position:
-                await self._write(L7POLICY, row, position=position)
+                row["position"] = position
+                self._moved[row["id"]] = row
 
     async def _mark_pending(self, kind: Kind, row: Row) -> None:
         """Set `PENDING_UPDATE` on a row and on the pool, policy and listeners above it."""

@@ -9,7 +9,7 @@ import sqlalchemy as sa
 
 from balancerd.api import bodies, views
 from balancerd.api.checks import certificate_references
-from balancerd.api.editor import Editor
+from balancerd.api.editor import CERTIFICATES_MAX, Editor
 from balancerd.api.faults import invalid, missing
 from balancerd.api.kinds import (
     BALANCER,
@@ -40,7 +40,6 @@ from secretd.secret_api import TlsCertificate
 
 ROOT = "/v2/lbaas"
 BODY_BYTES_MAX = 1024 * 1024
-CERTIFICATES_MAX = 100  # In one request.
 MEMBERS = Annotated[list[bodies.NewMember], length(0, 1000)]
 # The types that the body of a new resource may name as its parent.
 BODY_PARENTS = {

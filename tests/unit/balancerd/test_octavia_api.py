@@ -13,6 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from balancerd.api import editor
 from balancerd.app import delete_project_data, routes_of
 from balancerd.db import operating
 from balancerd.tables import metadata, tree
@@ -131,6 +132,7 @@ def test_invalid_values_are_rejected(site: BalancerHarness) -> None:
         ("rule", {"value": injected}),
         ("rule", {"type": "HEADER", "key": "a) or (b"}),
         ("rule", {"compare_type": "REGEX", "value": "("}),
+        ("rule", {"compare_type": "REGEX", "value": r"(?i)[ -\uffff]"}),
         ("member", {"monitor_address": "127.0.0.1"}),
     ]
     for key, values in updates:
@@ -224,8 +226,10 @@ def test_vip_port_is_protected_until_the_balancer_is_deleted(site: BalancerHarne
     balancer = site.change("POST", "loadbalancers", request)
     assert site.call("POST", "loadbalancers", request).status == 409
     assert network.call("DELETE", f"/ports/{port_id}").status == 409
-    for change in ({"device_id": ""}, {"device_owner": ""}, {"fixed_ips": []}):
-        assert network.update("port", port_id, **change).status == 409
+    changes: Item = {"device_id": "", "device_owner": "", "fixed_ips": []}
+    for name, value in (changes | {"port_security_enabled": True}).items():
+        assert network.update("port", port_id, **{name: value}).status == 409
+    assert network.update("port", port_id, name="vip", security_groups=[]).status == 200
     outside = network.outside()
     network.router(site.subnet, outside=outside)
     floating = network.make("floatingip", floating_network_id=outside["id"], port_id=port_id)
@@ -290,6 +294,35 @@ def test_listener_keeps_a_copy_of_a_readable_certificate(site: BalancerHarness) 
         return site.service.secrets.unseal(listener["id"], row["sealed"]).chain_pem
 
     assert "BEGIN CERTIFICATE" in site.network.run(stored_chain())
+
+
+def test_size_of_a_load_balancer_is_bounded(
+    site: BalancerHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    balancer = site.balancer(**POPULATED)
+    for name, limit in (("SERVERS_MAX", 3), ("CERTIFICATES_MAX", 1), ("CREATIONS_MAX", 3)):
+        monkeypatch.setattr(editor, name, limit)
+
+    def add_listener(port: int, **values: Any) -> int:
+        values = {"protocol": "HTTP", "protocol_port": port, **values}
+        body = {"listener": {"loadbalancer_id": balancer["id"], **values}}
+        status = site.call("POST", "listeners", body).status
+        site.settle()
+        return status
+
+    assert add_listener(81, default_pool_id=balancer["pools"][0]["id"]) == 409
+    assert add_listener(81, l7policies=[{"action": "REJECT"}] * 3) == 400
+    tls = {"protocol": "TERMINATED_HTTPS", "sni_container_refs": [store_certificate(site, "demo")]}
+    assert [add_listener(port, **tls) for port in (443, 444)] == [201, 409]
+
+
+def test_member_ports_need_port_quota(site: BalancerHarness) -> None:
+    members = paths_of(site.balancer(**POPULATED))["pool"] + "/members"
+    subnet = site.network.network("10.0.1.0/24")[1]
+    body = {"member": {"address": "10.0.1.9", "protocol_port": 80, "subnet_id": subnet["id"]}}
+    for limit, status in ((1, 409), (-1, 201)):
+        site.network.admin("PUT", f"/quotas/{PROJECTS['demo']}", {"quota": {"port": limit}})
+        assert site.call("POST", members, body).status == status
 
 
 def test_fuzzed_requests_cause_no_server_error(site: BalancerHarness) -> None:
