@@ -25,6 +25,7 @@ TABLE = image.image
 DELETED_IDS = deleted_id.deleted_id
 USAGE_COLUMNS = frozenset({"owner", "size", "status"})  # Columns that affect usage accounting.
 MEMBERS = member.member
+EC2_PREFIX_CHARS = 20  # The 17 digits of an EC2 ID, and three hyphens.
 
 
 class VisibleImage(NamedTuple):
@@ -175,6 +176,21 @@ async def create(db: Connection, row: ImageRow) -> None:
     await rows.insert(db, TABLE, row)
     changed(db, "image", row["id"])
     record_event(db, "image", "create", row)
+
+
+async def check_id_prefix(db: Connection, row: ImageRow) -> None:
+    """Raise Fault 409 if another project's image, or a deleted one, has the same EC2 ID.
+
+    An EC2 ID is the start of the UUID. A client that chooses a UUID could otherwise make a public
+    image ambiguous, and replace it after its deletion (compare OSSN-0075).
+    """
+    start = row["id"][:EC2_PREFIX_CHARS]
+    bounds = f"{start}000-{'0' * 12}", f"{start}fff-{'f' * 12}"
+    is_foreign = TABLE.c.owner.is_distinct_from(row["owner"])
+    if await rows.count(db, TABLE, TABLE.c.id.between(*bounds), is_foreign) or await rows.count(
+        db, DELETED_IDS, DELETED_IDS.c.id.between(*bounds)
+    ):
+        raise conflict(f"An image ID that starts with {start} already exists. Choose another ID.")
 
 
 async def delete_and_reserve_id(db: Connection, image_id: str, now_us: int) -> None:

@@ -46,6 +46,8 @@ async def create(
     _authorize_create(context, row)
     await limits.check(db, context, row["owner"], {quota.COUNT: 1})
     await images.create(db, row)
+    if attributes.get("id") and not is_admin(context):
+        await images.check_id_prefix(db, row)
     return row
 
 
