@@ -75,9 +75,13 @@ class IdentityAPI:
         return cached_key_lookup(self._service, iam=iam)
 
     async def account_number_of(self, project_id: str) -> str:
-        """Return a project's twelve-digit AWS account number, assigning one if needed."""
+        """Return a project's twelve-digit AWS account number, assigning one if needed.
+
+        Return "" if the project does not exist, as for an image that has outlived its owner.
+        """
         async with self._service.database.read() as db:
-            if number := await numbers.get_number(db, project_id):
+            number = await numbers.get_number(db, project_id)
+            if number or await rows.by_id(db, projects.TABLE, project_id) is None:
                 return number
         async with self._service.database.write() as db:
             return await numbers.ensure_number(db, self._service.env, project_id)

@@ -81,7 +81,9 @@ async def describe_images(request: Ec2Request) -> JsonObject:
     parameters, listed = request.parameters, await request.fetch_listed(AMI, "ImageIds")
     projects = {image["owner"] for image, _ in listed if image["owner"]}
     accounts = {project: await request.service.account_number_of(project) for project in projects}
-    items = [_image(image, record, accounts.get(image["owner"])) for image, record in listed]
+    items = [
+        _image(image, record, accounts.get(image["owner"]) or None) for image, record in listed
+    ]
     if owners := parameters.get("Owners"):
         owners = {request.account_number if owner == "self" else owner for owner in owners}
         items = [item for item in items if owners & {item["OwnerId"], item["ImageOwnerAlias"]}]
