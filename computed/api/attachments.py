@@ -28,6 +28,7 @@ from core.api.route import Route
 from core.api.validation import closed, length, matches, since, wrapped
 from core.errors import NotFound, Refused
 from core.json_types import JsonObject
+from core.rpc.service_server import CALLER
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.paging import slice_page
@@ -277,6 +278,8 @@ class Interfaces(Resource):
             row = await get_unlocked_server(db, call)
             servers.check_state(row, "detach_interface")
             nic = await self._nic(db, call, row)
+            if CALLER in call.request.context and call.query.get("keep_port"):  # As EC2 does.
+                await rows.update(db, servers.NICS, nic["id"], {"owns_port": False})
             await hotplug.cancel_pending_attach(db, self._service, row["id"], nic["id"])
             action = ActionStart("detach_interface", "nic.detach", row["task_state"], 120)
             await servers.start_action(db, self._service, call, row, action, part_id=nic["id"])

@@ -42,7 +42,7 @@ async def _address(request: Ec2Request) -> JsonObject:
 async def _elastic_ips(request: Ec2Request) -> list[tuple[JsonObject, JsonObject]]:
     """Return the listed addresses. An automatic one appears once its port is gone."""
     listed = await request.fetch_listed(ADDRESS, "AllocationIds")
-    return [each for each in listed if not (each[1].get("is_automatic") and each[0]["port_id"])]
+    return [each for each in listed if not addresses.is_automatic(*each)]
 
 
 async def allocate_address(request: Ec2Request) -> JsonObject:

@@ -260,7 +260,9 @@ async def _set_delete_on_termination(cloud: Cloud, server: JsonObject, mapping: 
         volume_id
     ):
         raise Refused("InvalidInstanceAttributeValue", f"No such volume is mapped at {device[:80]}")
-    fields = {"volumeId": volume_id, "delete_on_termination": ebs.get("DeleteOnTermination", True)}
+    if "DeleteOnTermination" not in ebs:
+        return
+    fields = {"volumeId": volume_id, "delete_on_termination": ebs["DeleteOnTermination"]}
     path = f"{INSTANCE.collection}/{server['id']}/os-volume_attachments/{volume_id}"
     await cloud.request("PUT", path, {"volumeAttachment": fields}, version="compute 2.85")
 

@@ -78,7 +78,7 @@ async def _device_indexes(cloud: Cloud, server_id: str) -> dict[str, int]:
 
 def _association(request: Ec2Request, address: JsonObject, record: JsonObject) -> JsonObject:
     view = {"PublicIp": address["floating_ip_address"], "PublicDnsName": "", "IpOwnerId": "amazon"}
-    if record.get("is_automatic"):
+    if addresses.is_automatic(address, record):
         return view
     return view | {
         "IpOwnerId": request.account_number,
@@ -268,7 +268,7 @@ async def detach_network_interface(request: Ec2Request) -> None:
         text = "The network interface at device index 0 cannot be detached."
         raise Refused("OperationNotPermitted", text)
     path = f"{INSTANCE.collection}/{port['device_id']}/os-interface/{port['id']}"
-    await cloud.request("DELETE", path)
+    await cloud.request("DELETE", f"{path}?keep_port=true")
 
 
 ACTIONS = {

@@ -73,15 +73,31 @@ async def describe_internet_gateways(request: Ec2Request) -> JsonObject:
     return request.describe("InternetGateways", views, "InternetGatewayId", GATEWAY_FILTERS)
 
 
+async def _vpc_with_own_router(request: Ec2Request) -> JsonObject:
+    """Return the request's VPC. Raises Refused if its router also serves another network."""
+    network = await vpcs.fetch(request.cloud, request.required("VpcId"))
+    if router := await vpcs.router_of(request.cloud, network["id"]):
+        interfaces = {"device_id": router["id"], "device_owner": vpcs.ROUTER_INTERFACE}
+        for port in await vpcs.find(request.cloud, "ports", **interfaces):
+            if port["network_id"] != network["id"]:
+                text = (
+                    f"The VPC shares the router {router['id']} with "
+                    f"{ids.VPC.ec2_id(port['network_id'])}. Change the gateway of both with the "
+                    "Networking API."
+                )
+                raise Refused("DependencyViolation", text)
+    return network
+
+
 async def attach_internet_gateway(request: Ec2Request) -> None:
     """Attach an internet gateway to a VPC."""
-    network = await vpcs.fetch(request.cloud, request.required("VpcId"))
+    network = await _vpc_with_own_router(request)
     await gateways.attach(request.cloud, await _gateway(request), network)
 
 
 async def detach_internet_gateway(request: Ec2Request) -> None:
     """Detach an internet gateway from its VPC."""
-    network = await vpcs.fetch(request.cloud, request.required("VpcId"))
+    network = await _vpc_with_own_router(request)
     await gateways.detach(request.cloud, await _gateway(request), network["id"])
 
 

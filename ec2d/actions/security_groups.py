@@ -224,7 +224,7 @@ async def revoke(direction: str, request: Ec2Request) -> JsonObject:
     group = await _group(request)
     rule_ids = dict.fromkeys(request.parameters.get("SecurityGroupRuleIds", ()))
     rules = [await _rule_of(request, group, rule_id) for rule_id in rule_ids]
-    if not rules or "IpPermissions" in request.parameters:
+    if not rules or any(map(request.parameters.get, ("IpPermissions", *SHORTHAND.split()))):
         rules += [rule for rule, _ in await _matching_rules(request, group, direction)]
     for rule in rules:
         if rule["direction"] != direction:
@@ -246,8 +246,9 @@ async def update_descriptions(direction: str, request: Ec2Request) -> JsonObject
     if not changes or "IpPermissions" in request.parameters:
         changes += await _matching_rules(request, group, direction)
     for rule, description in changes:
-        allowed = security_groups.permission_of(rule, await records.get(cloud, RULE, rule["id"]))
-        await security_groups.replace_rule(cloud, rule, allowed, description)
+        if rule["direction"] != direction:
+            raise RULE.not_found(rule["id"])
+        await security_groups.set_description(cloud, rule, description)
     return {"Return": True}
 
 

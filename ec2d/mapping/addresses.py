@@ -1,6 +1,7 @@
 """Elastic IPs and automatic public addresses, which are both floating IPs.
 
-An automatic address belongs to an instance. Its record has `is_automatic`.
+An automatic address belongs to an instance. Its record has the UUID of the instance's port as
+`automatic_port`. It becomes an Elastic IP if the Networking API moves it to another port.
 """
 
 from __future__ import annotations
@@ -20,6 +21,11 @@ ASSOCIATION = ids.Kind("association", "eipassoc", "InvalidAssociationID")
 def association_id(address: JsonObject, holder_id: str) -> str:
     """Return the EC2 ID of an address's association with a port or a NAT gateway."""
     return ASSOCIATION.ec2_id(vpcs.derived_uuid(address["id"], holder_id))
+
+
+def is_automatic(address: JsonObject, record: JsonObject) -> bool:
+    """Return True if a floating IP is the automatic address of its current port."""
+    return bool(address["port_id"]) and record.get("automatic_port") == address["port_id"]
 
 
 async def by_public_ip(cloud: Cloud, public_ip: str) -> JsonObject:
@@ -73,7 +79,7 @@ async def associate(
     for other in await vpcs.find(cloud, "floatingips", port_id=port["id"]):
         if other["id"] != address["id"] and other["fixed_ip_address"] == fixed["ip_address"]:
             record = await records.get(cloud, ADDRESS, other["id"])
-            await (release if record.get("is_automatic") else disassociate)(cloud, other)
+            await (release if is_automatic(other, record) else disassociate)(cloud, other)
     fields = {"port_id": port["id"], "fixed_ip_address": fixed["ip_address"]}
     try:
         await cloud.request("PUT", f"{ADDRESS.collection}/{address['id']}", {ADDRESS.key: fields})
@@ -81,7 +87,7 @@ async def associate(
         vpc_id = ids.VPC.ec2_id(port["network_id"])
         text = f"Network {vpc_id} is not attached to any internet gateway"
         raise Refused("Gateway.NotAttached", text) from None
-    await records.update(cloud, ADDRESS, address["id"], is_automatic=None)
+    await records.update(cloud, ADDRESS, address["id"], automatic_port=None)
 
 
 async def disassociate(cloud: Cloud, address: JsonObject) -> None:
@@ -102,12 +108,12 @@ async def assign_automatic(cloud: Cloud, port: JsonObject, requested: bool | Non
         return None
     address = await allocate(cloud, {})
     await associate(cloud, address, port)
-    await records.update(cloud, ADDRESS, address["id"], is_automatic=True)
+    await records.update(cloud, ADDRESS, address["id"], automatic_port=port["id"])
     return str(address["id"])
 
 
 async def release_automatic(cloud: Cloud, port_id: str) -> None:
     """Release a port's automatic public address, if it has one."""
     for address in await vpcs.find(cloud, "floatingips", port_id=port_id):
-        if (await records.get(cloud, ADDRESS, address["id"])).get("is_automatic"):
+        if is_automatic(address, await records.get(cloud, ADDRESS, address["id"])):
             await release(cloud, address)

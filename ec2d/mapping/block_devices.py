@@ -105,14 +105,15 @@ async def nova_mappings(
     for entry in mappings:
         name, ebs = entry.get("DeviceName"), entry.get("Ebs") or {}
         is_root = name in ROOT_DEVICES
-        keep = str(ebs.get("DeleteOnTermination", True)).lower() == "false"
+        replaced = inherited.get(ROOT_DEVICE if is_root else str(name), {})
+        default = replaced.get("delete_on_termination", True)
+        keep = str(ebs.get("DeleteOnTermination", default)).lower() != "true"
         disk: JsonObject = {"destination_type": "volume", "delete_on_termination": not keep}
         disk |= {"boot_index": 0 if is_root else -1, "device_name": name}
         disk |= native_type(ebs.get("VolumeType")) | device_tag(name)
         if ebs.get("VolumeSize"):
             disk["volume_size"] = int(ebs["VolumeSize"])
         # Nova replaces a mapping of the image only if the native device names are equal.
-        replaced = inherited.get(ROOT_DEVICE if is_root else str(name), {})
         disk["device_name"] = replaced.get("device_name", name)
         if snapshot := ebs.get("SnapshotId") or replaced.get("snapshot_id"):
             snapshot = await ids.resolve_reference(cloud, ids.SNAPSHOT, snapshot)

@@ -27,6 +27,10 @@ PORT_MAX = 65535
 PROTOCOL_NAMES = {1: "icmp", 6: "tcp", 17: "udp", 58: "icmpv6"}
 WITH_PORTS = ("33", "132", "136")  # DCCP, SCTP and UDP-Lite.
 ANYWHERE = {"IPv4": "0.0.0.0/0", "IPv6": "::/0"}
+RULE_FIELDS = (
+    *("security_group_id", "direction", "ethertype", "protocol", "port_range_min"),
+    *("port_range_max", "remote_ip_prefix", "remote_group_id", "remote_address_group_id"),
+)
 
 
 class Permission(NamedTuple):
@@ -147,6 +151,16 @@ async def replace_rule(
     created = await add_rule(cloud, rule["security_group_id"], allowed, description)
     ec2_id = record.get("ec2_id") or RULE.ec2_id(rule["id"])
     await records.update(cloud, RULE, created["id"], ec2_id=ec2_id, tags=record.get("tags"))
+
+
+async def set_description(cloud: Cloud, rule: JsonObject, description: str | None) -> None:
+    """Change only a rule's description. A `Permission` would lose the IP version of a peer group."""
+    record = await records.get(cloud, RULE, rule["id"])
+    await delete_rule(cloud, rule["id"])
+    fields = {name: rule[name] for name in RULE_FIELDS if rule[name] is not None}
+    fields["description"] = description or ""
+    created = await cloud.create(RULE.collection, RULE.key, fields)
+    await records.update(cloud, RULE, created["id"], **{"ec2_id": RULE.ec2_id(rule["id"])} | record)
 
 
 async def rules_by_permission(cloud: Cloud, group_id: str) -> dict[Permission, list[JsonObject]]:

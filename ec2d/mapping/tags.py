@@ -88,7 +88,11 @@ async def set_tags(cloud: Cloud, kind: Kind, resource: JsonObject, tags: Mapping
     """
     uuid = resource["id"]
     path = f"{kind.collection}/{uuid}"
-    _check(tags, tags_of(kind, resource, await records.get(cloud, kind, uuid)))
+    stored = _stored_on(kind, resource)
+    current = tags_of(kind, resource, await records.get(cloud, kind, uuid))
+    _check(tags, current)
+    # OpenStack clients can store entries that `_fits` rejects. An unchanged entry stays as it is.
+    kept = {key: value for key, value in stored.items() if tags.get(key) == current[key]}
     remaining, placeholder = dict(tags), None
     if kind in NAMED_BY_TAG:
         name = tags.get("Name", "")
@@ -99,14 +103,18 @@ async def set_tags(cloud: Cloud, kind: Kind, resource: JsonObject, tags: Mapping
                 resource["name"] = name
         else:
             placeholder = resource.get("name") or None
-    native = {key: value for key, value in remaining.items() if _fits(kind, key, value)}
-    if native != _stored_on(kind, resource):
+    native = {key: value for key, value in remaining.items() if _fits(kind, key, value)} | kept
+    if native != stored:
         if kind in WITH_METADATA:
             await cloud.request("PUT", f"{path}/metadata", {"metadata": native})
             resource["metadata"] = native
         else:
-            # A plain OpenStack tag appears as a key with an empty value, and stays plain.
-            resource["tags"] = [f"{key}={value}" if value else key for key, value in native.items()]
+            unchanged = [tag for tag in resource.get("tags") or () if tag.partition("=")[0] in kept]
+            resource["tags"] = unchanged + [
+                f"{key}={value}" if value else key
+                for key, value in native.items()
+                if key not in kept
+            ]
             await cloud.request("PUT", f"{path}/tags", {"tags": resource["tags"]})
-    others = {key: value for key, value in remaining.items() if key not in native}
+    others = {key: value for key, value in remaining.items() if native.get(key) != value}
     await records.update(cloud, kind, uuid, tags=others or None, placeholder_name=placeholder)

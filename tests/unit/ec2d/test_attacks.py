@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from authd.identity_api import IdentityAPI
-from tests.support.orchestration_harness import OrchestrationHarness
+from ec2d.mapping import ids
+from tests.support.ec2_client import error_code
+from tests.support.orchestration_harness import OrchestrationHarness, call_service
+from tests.unit.ec2d.test_instances import launch, show
+from tests.unit.ec2d.test_tags import as_tags, create_network
 
 NEUTRON, SERVERS = "/network/v2.0", "/compute/v2.1/servers"
 
@@ -11,3 +17,73 @@ NEUTRON, SERVERS = "/network/v2.0", "/compute/v2.1/servers"
 def test_a_deleted_image_owner_has_no_account_number(identity: OrchestrationHarness) -> None:
     assert identity.authority is not None
     assert identity.run(IdentityAPI(identity.authority).account_number_of("gone")) == ""
+
+
+def test_tagging_preserves_openstack_metadata_and_tags(
+    site: OrchestrationHarness, ec2: Any
+) -> None:
+    path, vpc = create_network(site)
+    call_service(site, "PUT", f"{path}/tags", {"tags": ["a=1", "a=2", "b="]})
+    instance = launch(site, ec2)
+    (server,) = call_service(site, "GET", SERVERS)["servers"]
+    metadata_path, metadata = f"{SERVERS}/{server['id']}/metadata", {"key": "x" * 255, "Name": "n"}
+    call_service(site, "PUT", metadata_path, {"metadata": metadata})
+    ec2.create_tags(Resources=[vpc, instance], Tags=as_tags({"c": "3"}))
+    assert sorted(call_service(site, "GET", path)["network"]["tags"]) == ["a=1", "a=2", "b=", "c=3"]
+    assert call_service(site, "GET", metadata_path)["metadata"] == metadata | {"c": "3"}
+
+
+def test_an_omitted_delete_on_termination_deletes_nothing(
+    site: OrchestrationHarness, ec2: Any
+) -> None:
+    kept = {"DeviceName": "/dev/xvda", "Ebs": {"VolumeSize": 1, "DeleteOnTermination": False}}
+    instance = launch(site, ec2, BlockDeviceMappings=[kept])
+    ec2.modify_instance_attribute(
+        InstanceId=instance, BlockDeviceMappings=[{"DeviceName": "/dev/xvda"}]
+    )
+    image = ec2.create_image(InstanceId=instance, Name="copy")["ImageId"]
+    site.run_until_idle()
+    larger = [{"DeviceName": "/dev/xvda", "Ebs": {"VolumeSize": 2}}]
+    for each in (instance, launch(site, ec2, ImageId=image, BlockDeviceMappings=larger)):
+        assert not show(ec2, each)["BlockDeviceMappings"][0]["Ebs"]["DeleteOnTermination"]
+
+
+def test_a_detached_interface_remains(site: OrchestrationHarness, ec2: Any) -> None:
+    vpc = ec2.create_vpc(CidrBlock="10.9.0.0/16")["Vpc"]["VpcId"]
+    subnet = ec2.create_subnet(VpcId=vpc, CidrBlock="10.9.0.0/24")["Subnet"]["SubnetId"]
+    interfaces = [{"DeviceIndex": index, "SubnetId": subnet} for index in range(2)]
+    second = show(ec2, launch(site, ec2, NetworkInterfaces=interfaces))["NetworkInterfaces"][1]
+    ec2.detach_network_interface(AttachmentId=second["Attachment"]["AttachmentId"])
+    site.run_until_idle()
+    listed = ec2.describe_network_interfaces(NetworkInterfaceIds=[second["NetworkInterfaceId"]])
+    assert listed["NetworkInterfaces"][0]["Status"] == "available"
+
+
+def test_a_new_description_keeps_a_rules_ip_version(site: OrchestrationHarness, ec2: Any) -> None:
+    body = {"security_group": {"name": "six"}}
+    group = call_service(site, "POST", f"{NEUTRON}/security-groups", body)["security_group"]["id"]
+    path = f"{NEUTRON}/security-group-rules"
+    fields = {"security_group_id": group, "remote_group_id": group, "ethertype": "IPv6"}
+    body = {"security_group_rule": fields | {"direction": "ingress"}}
+    rule = call_service(site, "POST", path, body)["security_group_rule"]["id"]
+    change = {"SecurityGroupRuleId": ids.SECURITY_GROUP_RULE.ec2_id(rule), "Description": "new"}
+    ec2.update_security_group_rule_descriptions_ingress(
+        GroupId=group, SecurityGroupRuleDescriptions=[change]
+    )
+    (found,) = call_service(site, "GET", f"{path}?remote_group_id={group}")["security_group_rules"]
+    assert (found["ethertype"], found["description"]) == ("IPv6", "new")
+
+
+def test_the_gateway_of_a_shared_router_is_not_changed(
+    site: OrchestrationHarness, ec2: Any
+) -> None:
+    router = call_service(site, "POST", f"{NEUTRON}/routers", {"router": {}})["router"]["id"]
+    for index in range(2):
+        path, vpc = create_network(site)
+        fields = {"network_id": path[-36:], "cidr": f"10.9.{index}.0/24", "ip_version": 4}
+        subnet = call_service(site, "POST", f"{NEUTRON}/subnets", {"subnet": fields})["subnet"]
+        target = f"{NEUTRON}/routers/{router}/add_router_interface"
+        call_service(site, "PUT", target, {"subnet_id": subnet["id"]})
+    gateway = ec2.create_internet_gateway()["InternetGateway"]["InternetGatewayId"]
+    request = {"InternetGatewayId": gateway, "VpcId": vpc}
+    assert error_code(ec2.attach_internet_gateway, **request) == "DependencyViolation"
