@@ -18,7 +18,8 @@ from ec2d.actions.base import Ec2Request
 from ec2d.tables import ClientTokenRow, client_token
 
 TOKEN_CHARS_MAX = 64
-TOKENS_MAX = 2000  # In a project. The oldest tokens are forgotten first.
+# The limits of a project. The oldest tokens are deleted first.
+TOKENS_MAX, RESPONSE_CHARS_MAX = 2000, 8 << 20
 
 
 def _digest(value: object) -> str:
@@ -55,7 +56,25 @@ async def run_once(
         created_us=request.service.now_us(),
     )
     await rows.insert(db, client_token, new_row)
-    created, own = client_token.c.created_us, client_token.c.project_id == project_id
-    cutoff = sa.select(created).where(own).order_by(created.desc()).offset(TOKENS_MAX).limit(1)
-    await rows.delete(db, client_token, own, created <= cutoff.scalar_subquery())
+    await _delete_oldest(db, project_id, token_digest)
     return new_row["response"]
+
+
+async def _delete_oldest(db: Connection, project_id: str, kept_digest: str) -> None:
+    columns = client_token.c
+    older = columns.project_id == project_id, columns.token_digest != kept_digest
+    newest_first = columns.created_us.desc(), columns.token_digest
+    totals = (
+        sa.select(
+            columns.token_digest,
+            sa.func.row_number().over(order_by=newest_first).label("tokens"),
+            sa.func.sum(sa.func.length(columns.response))
+            .over(order_by=newest_first)
+            .label("chars"),
+        )
+        .where(*older)
+        .subquery()
+    )
+    is_excess = (totals.c.tokens >= TOKENS_MAX) | (totals.c.chars > RESPONSE_CHARS_MAX)
+    excess = sa.select(totals.c.token_digest).where(is_excess)
+    await rows.delete(db, client_token, *older, columns.token_digest.in_(excess))

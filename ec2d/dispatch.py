@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from functools import cache, partial
 from typing import Any
 
@@ -26,6 +27,7 @@ from ec2d.protocol.shapes import Model
 from ec2d.rules import CHANGE, DESCRIBE
 from ec2d.service import Service
 
+CALLS_MAX = 3000  # OpenStack requests in one transaction, for which all other writers wait.
 # EC2's codes for the errors of the OpenStack APIs that a handler did not translate.
 GENERIC_CODES = {
     "NotFound": "InvalidParameterValue",
@@ -64,15 +66,20 @@ async def dispatch(service: Service, call: ApiRequest) -> ApiResponse:
     try:
         parameters = parse_request(model, name, form)
         reject_unsupported(name, parameters, f"DryRun ClientToken {ACTIONS[name].parameters}")
-        request = await _request_of(service, call, parameters)
+        request = await _request_of(service, call, parameters, only_reads=only_reads)
+        if prepare := ACTIONS[name].prepare:
+            await prepare(request)
         run = partial(_run_handler, name, request)
         if only_reads:
             elements = await run()
             _end_dry_run(parameters)
         else:
-            async with service.database.shared_transaction() as db:
-                elements = await client_tokens.run_once(db, name, request, run)
-                _end_dry_run(parameters)
+            with audit.unless_refused():
+                async with service.database.shared_transaction() as db:
+                    elements = await client_tokens.run_once(db, name, request, run)
+                    _end_dry_run(parameters)
+    except QueryFault:
+        raise
     except Refused as error:
         raise _fault_of(error) from None
     headers = (XML, ("x-amzn-RequestId", call.request_id))
@@ -107,7 +114,9 @@ def _end_dry_run(parameters: JsonObject) -> None:
         raise QueryFault("DryRunOperation", text, 412)
 
 
-async def _request_of(service: Service, call: ApiRequest, parameters: JsonObject) -> Ec2Request:
+async def _request_of(
+    service: Service, call: ApiRequest, parameters: JsonObject, *, only_reads: bool
+) -> Ec2Request:
     # An account is one project. The admin role would show and change other projects' resources.
     roles = set(call.identity.roles)
     if "admin" in roles:
@@ -116,8 +125,12 @@ async def _request_of(service: Service, call: ApiRequest, parameters: JsonObject
         call.identity, roles=tuple(sorted(roles - {"admin", "service"}))
     )
     context = RequestContext(service.policy, identity, request_id=call.request_id)
+    calls = itertools.count(1)
 
     async def send(method: str, target: str, body: Any = None, *, version: str = "") -> Any:
+        if not only_reads and next(calls) > CALLS_MAX:
+            text = "The request changes too many resources. Split it into smaller requests."
+            raise QueryFault("InvalidRequest", text)
         status, response = await service.apps.request(
             context, method, target, body, version=version
         )

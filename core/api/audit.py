@@ -6,13 +6,18 @@ of entities from the parameters of an AWS Query request.
 
 from __future__ import annotations
 
+import contextlib
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Any
 
 from core.api.query_protocol import FORM
 from core.api.route import Route
+from core.errors import Refused
 from core.http.listener import SAFE_METHODS
 from core.http.message import Request
 from core.observability.audit import AUDIT, Operation, canonical_path
@@ -35,6 +40,36 @@ ID_FIELDS = (
     *("AccessKeyId", "Arn", "Id", "StackId"),
 )
 IDS_MAX = 100
+
+
+@dataclass
+class _Deferred:
+    events: list[Callable[[], None]]
+    is_open: bool = True  # Child tasks inherit the variable and may outlive the block.
+
+
+_DEFERRED: ContextVar[_Deferred | None] = ContextVar("deferred_audit", default=None)
+
+
+@contextlib.contextmanager
+def unless_refused() -> Iterator[None]:
+    """Defer the events of in-process requests, and discard them if the block raises Refused.
+
+    Use it around a shared transaction, so that the log reports no change that was rolled back. Any
+    other error may follow a commit, so the events are then recorded.
+    """
+    deferred = _Deferred([])
+    token = _DEFERRED.set(deferred)
+    try:
+        yield
+    except Refused:
+        deferred.events.clear()
+        raise
+    finally:
+        _DEFERRED.reset(token)
+        deferred.is_open = False
+        for record in deferred.events:
+            record()
 
 
 def note_result(request: Request, body: object, location: str = "") -> None:
@@ -96,7 +131,12 @@ def record_request(api: str, request: Request, status: int, time_us: int) -> Non
         action = context.get(ACTION, request.method)
         path = canonical_path(request.path)
         operation = Operation(api, action, path, resource_id, route.audit == "login")
-    AUDIT.record_request(request, operation, status, time_us)
+    record = partial(AUDIT.record_request, request, operation, status, time_us)
+    deferred = _DEFERRED.get()
+    if deferred is not None and deferred.is_open:
+        deferred.events.append(record)
+    else:
+        record()
 
 
 def query_operation(api: str, action: str, form: Mapping[str, str], resource_id: str) -> Operation:

@@ -105,7 +105,9 @@ class Action(NamedTuple):
             with EC2's error code.
         parameters: The parameters that the handler honours, in the syntax of
             `ec2d.protocol.request.reject_unsupported`. `DryRun` and `ClientToken` are implied.
+        prepare: Slow work that runs before the transaction, and adds its result to the parameters.
     """
 
     handler: Callable[[Ec2Request], Awaitable[Mapping[str, Any] | None]]
     parameters: str = ""
+    prepare: Callable[[Ec2Request], Awaitable[None]] | None = None

@@ -47,10 +47,14 @@ async def _store(request: Ec2Request, public_key: str, fingerprint: str | None) 
     return _summary(key_pair, await records.get(cloud, KEY_PAIR, key_pair["id"]))
 
 
-async def create_key_pair(request: Ec2Request) -> JsonObject:
-    """Generate a key pair. The private key is returned once, and not stored."""
+async def _generate(request: Ec2Request) -> None:
     generate = partial(key_pairs.generate, request.parameters.get("KeyType") or "rsa")
-    key = await request.service.env.offload(generate)
+    request.parameters["key"] = await request.service.env.offload(generate)
+
+
+async def create_key_pair(request: Ec2Request) -> JsonObject:
+    """Store a generated key pair. The private key is returned once, and not stored."""
+    key = request.parameters["key"]
     return await _store(request, key.public, key.fingerprint) | {"KeyMaterial": key.private}
 
 
@@ -97,7 +101,7 @@ async def delete_key_pair(request: Ec2Request) -> JsonObject:
 
 ACTIONS = {
     "CreateKeyPair": Action(
-        create_key_pair, "KeyName KeyType=rsa|ed25519 KeyFormat=pem TagSpecifications"
+        create_key_pair, "KeyName KeyType=rsa|ed25519 KeyFormat=pem TagSpecifications", _generate
     ),
     "ImportKeyPair": Action(import_key_pair, "KeyName PublicKeyMaterial TagSpecifications"),
     "DescribeKeyPairs": Action(describe_key_pairs, "KeyNames KeyPairIds IncludePublicKey Filters"),

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from core.json_types import JsonObject
 from ec2d.actions.base import LISTING, Action, Ec2Request
 from ec2d.mapping import ids, records, resources, tags
-from ec2d.protocol.listing import TAG_FILTERS, FilterSource, apply_filters, select_page
+from ec2d.protocol.listing import PAGE_MAX, TAG_FILTERS, FilterSource, apply_filters, select_page
 
 FILTERS: dict[str, FilterSource] = {
     "key": "Key",
@@ -58,7 +58,7 @@ async def describe_tags(request: Ec2Request) -> JsonObject:
     ]
     page, token = select_page(
         apply_filters(items, filters, FILTERS),
-        request.parameters,
+        {"MaxResults": PAGE_MAX} | request.parameters,
         lambda item: f"{item['ResourceId']} {item['Key']}",
     )
     for item in page:

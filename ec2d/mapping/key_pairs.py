@@ -70,7 +70,9 @@ def openssh_form(material: bytes) -> str:
         encoded = "".join(line for line in lines if not line.startswith("--") and ":" not in line)
         blob = base64.b64decode(encoded, validate=True)
         if blob.startswith(b"\0\0\0"):  # The SSH wire format starts with the algorithm's name.
-            return openssh_form(blob[4 : 4 + blob[3]] + b" " + encoded.encode())
+            line = f"{blob[4 : 4 + blob[3]].decode()} {encoded}"
+            load_ssh_public_key(line.encode())
+            return line
         key = load_der_public_key(blob)
         return key.public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
     except (ValueError, IndexError, UnsupportedAlgorithm):

@@ -19,7 +19,10 @@ from ec2d.protocol.request import scalar_text
 FILTERS_MAX = 50
 VALUES_MAX = 200
 VALUE_CHARS_MAX = 255
+# Filtering blocks the event loop, so its work is limited. One step takes about 1 ns.
+STEPS_MAX, STEPS_PER_COMPARISON = 500_000_000, 1000
 PAGE_MIN, PAGE_MAX = 1, 1000
+SPECIAL = re.compile(r"[*?\\]")
 TAG_FILTERS = {"tag-key": "Tags.Key", "tag-value": "Tags.Value"}
 
 # A filter reads a dotted member path, which passes through lists, or calls a function.
@@ -64,19 +67,30 @@ def apply_filters(
     if any(len(value) > VALUE_CHARS_MAX for value in values):
         text = f"The maximum length for a filter value is {VALUE_CHARS_MAX} characters."
         raise Refused("FilterLimitExceeded", text)
-    selected = list(items)
+    selected, steps = list(items), 0
     for each in filters:
         source = _source(each.get("Name", ""), sources)
-        patterns = [re.compile(_pattern(value)) for value in each.get("Values", ())]
-        selected = [item for item in selected if _matches(item, source, patterns)]
+        exact = {value for value in each.get("Values", ()) if not SPECIAL.search(value)}
+        wildcards = set(each.get("Values", ())) - exact
+        patterns = [re.compile(_pattern(value)) for value in wildcards]
+        pattern_chars, matching = sum(map(len, wildcards)), []
+        for item in selected:
+            texts = _texts_of(item, source)
+            steps += STEPS_PER_COMPARISON * (1 + len(texts) * (1 + len(patterns)))
+            steps += pattern_chars * sum(map(len, texts))
+            if steps > STEPS_MAX:
+                text = "The filters need too many comparisons. Use fewer filters or wildcards."
+                raise Refused("FilterLimitExceeded", text)
+            if exact.intersection(texts) or any(p.match(text) for text in texts for p in patterns):
+                matching.append(item)
+        selected = matching
     return selected
 
 
-def _matches(item: JsonObject, source: FilterSource, patterns: Sequence[re.Pattern[str]]) -> bool:
-    found = (
-        _values_at(source(item), ()) if callable(source) else _values_at(item, source.split("."))
-    )
-    return any(pattern.match(text) for text in found for pattern in patterns)
+def _texts_of(item: JsonObject, source: FilterSource) -> list[str]:
+    if callable(source):
+        return list(_values_at(source(item), ()))
+    return list(_values_at(item, source.split(".")))
 
 
 def select_page(

@@ -63,7 +63,10 @@ def _value(model: Model, member: Member, raw: Any, path: str) -> Any:
         # Go's SDK sends an empty list as an empty value.
         if raw == "" or (isinstance(raw, dict) and all(map(NUMBER.fullmatch, raw))):
             indexes = sorted(raw, key=int)
-            return [_value(model, shape.member, raw[key], f"{path}.{key}") for key in indexes]
+            items = [_value(model, shape.member, raw[key], f"{path}.{key}") for key in indexes]
+            # A repeated ID or name would only repeat the work for it.
+            are_texts = all(isinstance(item, str) for item in items)
+            return list(dict.fromkeys(items)) if are_texts else items
         if isinstance(raw, str):  # EC2 accepts a single item without an index.
             return [_value(model, shape.member, raw, path)]
     elif isinstance(raw, str) and (value := _scalar(shape.type, raw)) is not None:

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import base64
 from typing import Any
+from unittest import mock
+
+import pytest
 
 from authd.identity_api import IdentityAPI
-from ec2d.mapping import ids
+from core.errors import Refused
+from core.observability.audit import AUDIT
+from ec2d import client_tokens, dispatch
+from ec2d.mapping import ids, key_pairs
+from ec2d.protocol.listing import apply_filters
 from tests.support.ec2_client import error_code
 from tests.support.orchestration_harness import OrchestrationHarness, call_service
 from tests.unit.ec2d.test_instances import launch, show
-from tests.unit.ec2d.test_tags import as_tags, create_network
+from tests.unit.ec2d.test_tags import as_tags, create_network, tags_of
 
 NEUTRON, SERVERS = "/network/v2.0", "/compute/v2.1/servers"
 
@@ -87,3 +95,42 @@ def test_the_gateway_of_a_shared_router_is_not_changed(
     gateway = ec2.create_internet_gateway()["InternetGateway"]["InternetGatewayId"]
     request = {"InternetGatewayId": gateway, "VpcId": vpc}
     assert error_code(ec2.attach_internet_gateway, **request) == "DependencyViolation"
+
+
+def test_a_dry_run_has_status_412_and_logs_no_change(site: OrchestrationHarness, ec2: Any) -> None:
+    _, vpc = create_network(site)
+    form = f"Action=DeleteVpc&VpcId={vpc}&DryRun=true".encode()
+    with mock.patch.object(AUDIT, "record_request") as record:
+        assert site.call("POST", "/", who="demo", raw=form, prefix="/ec2").status == 412
+        ec2.delete_vpc(VpcId=vpc)
+    events = [(call.args[1].action, call.args[2]) for call in record.call_args_list]
+    assert events == [("DeleteVpc", 412), ("DELETE", 204), ("DeleteVpc", 200)]
+
+
+def test_the_work_of_a_transaction_is_limited(
+    site: OrchestrationHarness, ec2: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dispatch, "CALLS_MAX", 5)
+    vpcs = [create_network(site)[1] for _ in range(4)]
+    ec2.create_tags(Resources=vpcs[:1] * 50, Tags=as_tags({"a": "1"}))
+    assert error_code(ec2.create_tags, Resources=vpcs, Tags=as_tags({"a": "2"})) == "InvalidRequest"
+    assert tags_of(ec2, vpcs[0]) == {"a": "1"}
+
+
+def test_the_work_of_filters_is_limited() -> None:
+    items = [{"Values": ["a" * 256] * 50}] * 1000
+    wildcards = [{"Name": "value", "Values": [f"*{'?' * 128}{n}*" for n in range(200)]}]
+    with pytest.raises(Refused, match="too many comparisons"):
+        apply_filters(items, wildcards, {"value": "Values"})
+
+
+def test_the_stored_responses_are_limited(ec2: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client_tokens, "RESPONSE_CHARS_MAX", 1)
+    request = {"Size": 1, "AvailabilityZone": "nova"}
+    volumes = [ec2.create_volume(**request, ClientToken=token)["VolumeId"] for token in "abba"]
+    assert (volumes[1], len(set(volumes))) == (volumes[2], 3)
+
+
+def test_a_key_without_an_algorithm_is_rejected() -> None:
+    with pytest.raises(Refused, match="not in valid OpenSSH"):
+        key_pairs.openssh_form(base64.b64encode(bytes(30)))
