@@ -12,7 +12,7 @@ from core.api.signed_query import CONTEXT
 from core.errors import NotFound, Refused
 from core.json_types import JsonObject
 from ec2d.actions.base import LISTING, Action, Ec2Request
-from ec2d.mapping import instance_settings, records
+from ec2d.mapping import instance_settings, records, resources
 from ec2d.mapping.ids import INSTANCE, Kind
 from ec2d.rules import PASS_ROLE
 from proxy.access.decision import principal_context
@@ -73,6 +73,7 @@ async def associate(request: Ec2Request) -> JsonObject:
     if "association" in await records.get(request.cloud, INSTANCE, server_id):
         text = f"There is an existing association for instance {INSTANCE.ec2_id(server_id)}"
         raise Refused("IncorrectState", text)
+    await resources.check_changeable(request.cloud, server_id)
     profile = request.required("IamInstanceProfile")
     record = await instance_settings.set_profile(request.cloud, server_id, profile)
     return {RESULT: _render(server_id, record)}
@@ -81,6 +82,7 @@ async def associate(request: Ec2Request) -> JsonObject:
 async def replace(request: Ec2Request) -> JsonObject:
     """Replace an instance's profile. The association gets a new ID."""
     [(server_id, _)] = await _associations(request, [request.required("AssociationId")])
+    await resources.check_changeable(request.cloud, server_id)
     profile = request.required("IamInstanceProfile")
     record = await instance_settings.set_profile(request.cloud, server_id, profile)
     return {RESULT: _render(server_id, record)}
@@ -89,6 +91,7 @@ async def replace(request: Ec2Request) -> JsonObject:
 async def disassociate(request: Ec2Request) -> JsonObject:
     """Remove an instance's profile."""
     [(server_id, record)] = await _associations(request, [request.required("AssociationId")])
+    await resources.check_changeable(request.cloud, server_id)
     await instance_settings.set_profile(request.cloud, server_id, None)
     return {RESULT: _render(server_id, record, "disassociating")}
 
@@ -104,6 +107,7 @@ async def describe(request: Ec2Request) -> JsonObject:
 async def modify_metadata_options(request: Ec2Request) -> JsonObject:
     """Change the options that the request names."""
     server_id = (await request.fetch(INSTANCE, "InstanceId"))["id"]
+    await resources.check_changeable(request.cloud, server_id)
     changes = {k: v for k, v in request.parameters.items() if k in instance_settings.OPTIONS}
     options = await instance_settings.set_options(request.cloud, server_id, changes)
     return {"InstanceId": INSTANCE.ec2_id(server_id), "InstanceMetadataOptions": options}

@@ -213,6 +213,8 @@ def _changed_attributes(request: Ec2Request) -> JsonObject:
                 raise Refused("InvalidParameterValue", f"{name} must be true or false.")
             value = value.lower() == "true"
         changes[name[0].upper() + name[1:]] = value
+    elif "Value" in request.parameters:
+        request.required("Attribute")
     if len(changes) != 1:
         raise Refused("InvalidParameterCombination", "Exactly one attribute must be specified.")
     return changes
@@ -223,6 +225,7 @@ async def modify_instance_attribute(request: Ec2Request) -> None:
     cloud, server = request.cloud, await request.fetch(INSTANCE, "InstanceId")
     path = f"{INSTANCE.collection}/{server['id']}"
     ((name, value),) = _changed_attributes(request).items()
+    await resources.check_changeable(cloud, server["id"])
     if name in {"InstanceType", "UserData"}:
         _require_state(server, "stopped")
     match name:

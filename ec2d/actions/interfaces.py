@@ -230,7 +230,7 @@ async def modify_network_interface_attribute(request: Ec2Request) -> None:
         await interfaces.update(cloud, port, description=values["Description"].get("Value", ""))
     if values.get("Groups"):
         await interfaces.set_groups(cloud, port, values["Groups"])
-    if "SourceDestCheck" in values:
+    if values.get("SourceDestCheck"):
         await interfaces.set_source_dest_check(cloud, port, values["SourceDestCheck"]["Value"])
 
 

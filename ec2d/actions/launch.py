@@ -94,7 +94,13 @@ async def _network(request: Ec2Request, specification: JsonObject, *, is_only: b
     """Find or create the port of an interface, and return Nova's `networks` entry for it."""
     cloud, port_id = request.cloud, specification.get("NetworkInterfaceId")
     if port_id:
-        for name in ("SubnetId", "PrivateIpAddress", "Groups", "AssociatePublicIpAddress"):
+        for name in (
+            "SubnetId",
+            "PrivateIpAddress",
+            "Groups",
+            "AssociatePublicIpAddress",
+            "Description",
+        ):
             if specification.get(name):
                 text = f"{name} may not be specified for an existing network interface."
                 raise Refused("InvalidParameterCombination", text)

@@ -8,6 +8,7 @@ from ec2d.actions.base import LISTING, Action, Ec2Request
 from ec2d.mapping import launch_templates, records, tags
 from ec2d.mapping.ids import LAUNCH_TEMPLATE
 from ec2d.protocol.listing import apply_filters, select_page
+from ec2d.rules import CHANGE
 
 TEMPLATE = "LaunchTemplateId LaunchTemplateName"
 # RunInstances checks the nested members when it uses a template.
@@ -48,11 +49,13 @@ def _template(request: Ec2Request, template: JsonObject) -> JsonObject:
 
 def _version(request: Ec2Request, template: JsonObject, number: str) -> JsonObject:
     version = template["versions"][number]
+    # As for an instance, user data is hidden from readers because it often holds secrets.
+    hidden = {} if request.call.is_allowed(CHANGE) else {"UserData": None}
     return _common(request, template, version) | {
         "VersionNumber": int(number),
         "VersionDescription": version["description"] or None,
         "DefaultVersion": number == template["default"],
-        "LaunchTemplateData": version["data"],
+        "LaunchTemplateData": version["data"] | hidden,
     }
 
 

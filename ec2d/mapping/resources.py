@@ -43,6 +43,16 @@ async def fetch(cloud: Cloud, kind: Kind, resource_id: str) -> JsonObject:
     return resource
 
 
+async def check_changeable(cloud: Cloud, server_id: str) -> None:
+    """Apply Compute's lock and policy to a change that is stored only in a server's record.
+
+    Raises:
+        Conflict: The server is locked.
+        Forbidden: The caller may not change the server's metadata.
+    """
+    await cloud.request("POST", f"{ids.INSTANCE.collection}/{server_id}/metadata", {"metadata": {}})
+
+
 async def fetch_all(cloud: Cloud, kind: Kind) -> list[JsonObject]:
     """Return the resources of one type that the caller can see, in the form of `fetch`."""
     if kind is ids.KEY_PAIR:

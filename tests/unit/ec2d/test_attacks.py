@@ -14,7 +14,7 @@ from core.observability.audit import AUDIT
 from ec2d import client_tokens, dispatch
 from ec2d.mapping import ids, key_pairs
 from ec2d.protocol.listing import apply_filters
-from tests.support.ec2_client import error_code
+from tests.support.ec2_client import ec2_client, error_code
 from tests.support.orchestration_harness import OrchestrationHarness, call_service
 from tests.unit.ec2d.test_instances import launch, show
 from tests.unit.ec2d.test_tags import as_tags, create_network, tags_of
@@ -134,3 +134,24 @@ def test_the_stored_responses_are_limited(ec2: Any, monkeypatch: pytest.MonkeyPa
 def test_a_key_without_an_algorithm_is_rejected() -> None:
     with pytest.raises(Refused, match="not in valid OpenSSH"):
         key_pairs.openssh_form(base64.b64encode(bytes(30)))
+
+
+def test_a_lock_protects_the_settings_in_the_record(site: OrchestrationHarness, ec2: Any) -> None:
+    instance = launch(site, ec2)
+    (server,) = call_service(site, "GET", SERVERS)["servers"]
+    call_service(site, "POST", f"{SERVERS}/{server['id']}/action", {"lock": None})
+    one = {"InstanceId": instance}
+    for action, parameters in (
+        (ec2.modify_instance_metadata_options, one | {"HttpTokens": "optional"}),
+        (ec2.modify_instance_attribute, one | {"DisableApiTermination": {"Value": False}}),
+        (ec2.associate_iam_instance_profile, one | {"IamInstanceProfile": {"Name": "web"}}),
+        (ec2.create_tags, {"Resources": [instance], "Tags": as_tags({"a/b": "c"})}),
+    ):
+        assert error_code(action, **parameters) == "IncorrectState"
+
+
+def test_a_reader_sees_no_user_data(site: OrchestrationHarness, ec2: Any) -> None:
+    ec2.create_launch_template(LaunchTemplateName="web", LaunchTemplateData={"UserData": "c2Vj"})
+    for client, expected in ((ec2, "c2Vj"), (ec2_client(site, "demo:reader"), None)):
+        reply = client.describe_launch_template_versions(LaunchTemplateName="web")
+        assert reply["LaunchTemplateVersions"][0]["LaunchTemplateData"].get("UserData") == expected
