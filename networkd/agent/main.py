@@ -76,7 +76,8 @@ async def serve(data: Path, *extensions: Extension) -> None:
     space = host_namespace(installation)
     closed_ports = settings.internal_port_ranges(installation, config)
     host_config = settings.build_host_config(config.network, config, space, closed_ports)
-    metadata = MetadataProxy(env, api, S3Relay(host_of(config).strip("[]"), config.object_port))
+    s3_relay = S3Relay(host_of(config).strip("[]"), config.object_port)
+    metadata = MetadataProxy(env, api, s3_relay)
     host = Host(env, space, metadata)
     state_file = StateFile(installation.data / FILE)
     refresh_config = partial(settings.with_current_name_servers, settings=config.network)
@@ -84,6 +85,7 @@ async def serve(data: Path, *extensions: Extension) -> None:
         env, ApiClient(api, config.node), host, host_config, state_file, samples, refresh_config
     )
     metadata.owner = loop.owner
+    s3_relay.project_of = lambda port_id: loop.metadata_ports.projects.get(port_id, "")
     context = AgentContext(env, api, config.node, space, loop, extension_samples)
     coroutines = (
         loop.poll_forever(),

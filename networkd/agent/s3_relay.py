@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import re
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 from core.errors import Refused
 from core.http.message import with_retry_after
@@ -110,23 +110,34 @@ class _ResponseBody:
 
 
 class S3Relay:
-    """The relay to the object store at `host` and `port`."""
+    """The relay to the object store at `host` and `port`.
+
+    The caller must set `project_of`, which returns the project of a network port. A project may
+    have only as many requests as remain free, so that its slow requests cannot block other projects.
+    """
 
     def __init__(self, host: str, port: int) -> None:
         self._address = host, port
         self._requests_by_port: Counter[str] = Counter()
+        self._requests_by_project: Counter[str] = Counter()
+        self.project_of: Callable[[str], str] = lambda port_id: port_id
 
     async def handle(self, port_id: str, request: Request) -> Response:
         """Forward a request of the guest at a network port, and stream the response."""
         if not AUTHORIZATION.fullmatch(request.headers[b"authorization"]):
             text = "This endpoint accepts only S3 requests with Signature V4 and a temporary key."
             return _error(403, "AccessDenied", text)
-        active = self._requests_by_port
-        if active[port_id] >= CONCURRENT_PER_PORT_MAX or active.total() >= CONCURRENT_MAX:
+        active, project_id = self._requests_by_port, self.project_of(port_id)
+        free = CONCURRENT_MAX - active.total()
+        if (
+            active[port_id] >= CONCURRENT_PER_PORT_MAX
+            or self._requests_by_project[project_id] >= free
+        ):
             return _error(503, "SlowDown", "Please reduce your request rate.")
         async with contextlib.AsyncExitStack() as cleanup:
             active[port_id] += 1
-            cleanup.callback(self._release, port_id)
+            self._requests_by_project[project_id] += 1
+            cleanup.callback(self._release, port_id, project_id)
             try:
                 reader, writer = await asyncio.open_connection(*self._address)
                 cleanup.callback(writer.transport.abort)
@@ -148,5 +159,6 @@ class S3Relay:
             body = _ResponseBody(reader, cleanup.pop_all(), is_chunked=is_chunked)
             return Response(status, headers, body, length=length)
 
-    def _release(self, port_id: str) -> None:
+    def _release(self, port_id: str, project_id: str) -> None:
+        self._requests_by_project -= Counter([project_id])
         self._requests_by_port -= Counter([port_id])

@@ -11,9 +11,11 @@ class MetadataPorts:
 
     def __init__(self, state: HostState) -> None:
         self._ports: dict[tuple[str, str], str] = {}
+        self.projects: dict[str, str] = {}  # By port ID.
         for network in state.networks:
             for port in network.ports:
                 if port.owner and not port.owner.startswith((SERVICE_OWNER_PREFIX, BALANCER_OWNER)):
+                    self.projects[port.id] = port.project_id
                     for fixed_ip in port.addresses:
                         self._ports[network.id, fixed_ip.address] = port.id
 
