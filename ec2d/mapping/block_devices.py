@@ -106,8 +106,10 @@ async def nova_mappings(
         name, ebs = entry.get("DeviceName"), entry.get("Ebs") or {}
         is_root = name in ROOT_DEVICES
         replaced = inherited.get(ROOT_DEVICE if is_root else str(name), {})
-        default = replaced.get("delete_on_termination", True)
-        keep = str(ebs.get("DeleteOnTermination", default)).lower() != "true"
+        is_deleted = ebs.get("DeleteOnTermination")
+        if is_deleted is None:
+            is_deleted = replaced.get("delete_on_termination", True)
+        keep = str(is_deleted).lower() == "false"
         disk: JsonObject = {"destination_type": "volume", "delete_on_termination": not keep}
         disk |= {"boot_index": 0 if is_root else -1, "device_name": name}
         disk |= native_type(ebs.get("VolumeType")) | device_tag(name)

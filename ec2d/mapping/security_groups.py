@@ -154,7 +154,7 @@ async def replace_rule(
 
 
 async def set_description(cloud: Cloud, rule: JsonObject, description: str | None) -> None:
-    """Change only a rule's description. A `Permission` would lose the IP version of a peer group."""
+    """Change only a rule's description. A `Permission` lacks the IP version of a peer group."""
     record = await records.get(cloud, RULE, rule["id"])
     await delete_rule(cloud, rule["id"])
     fields = {name: rule[name] for name in RULE_FIELDS if rule[name] is not None}

@@ -113,7 +113,7 @@ class S3Relay:
     """The relay to the object store at `host` and `port`.
 
     The caller must set `project_of`, which returns the project of a network port. A project may
-    have only as many requests as remain free, so that its slow requests cannot block other projects.
+    have only as many requests as remain free, so that it cannot block other projects.
     """
 
     def __init__(self, host: str, port: int) -> None:
