@@ -19,8 +19,8 @@ from ec2d.protocol.request import scalar_text
 FILTERS_MAX = 50
 VALUES_MAX = 200
 VALUE_CHARS_MAX = 255
-# Filtering blocks the event loop, so its work is limited. One step takes about 1 ns.
-STEPS_MAX, STEPS_PER_COMPARISON = 500_000_000, 1000
+# Filtering blocks the event loop, so its work is limited. A step takes up to 4 ns.
+STEPS_MAX, STEPS_PER_COMPARISON = 150_000_000, 1000
 PAGE_MIN, PAGE_MAX = 1, 1000
 SPECIAL = re.compile(r"[*?\\]")
 TAG_FILTERS = {"tag-key": "Tags.Key", "tag-value": "Tags.Value"}
