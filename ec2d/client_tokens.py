@@ -60,9 +60,9 @@ async def run_once(
     return new_row["response"]
 
 
-async def _delete_oldest(db: Connection, project_id: str, kept_digest: str) -> None:
+async def _delete_oldest(db: Connection, project_id: str, new_digest: str) -> None:
     columns = client_token.c
-    older = columns.project_id == project_id, columns.token_digest != kept_digest
+    older = columns.project_id == project_id, columns.token_digest != new_digest
     newest_first = columns.created_us.desc(), columns.token_digest
     totals = (
         sa.select(

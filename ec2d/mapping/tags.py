@@ -92,7 +92,7 @@ async def set_tags(cloud: Cloud, kind: Kind, resource: JsonObject, tags: Mapping
     current = tags_of(kind, resource, await records.get(cloud, kind, uuid))
     _check(tags, current)
     # OpenStack clients can store entries that `_fits` rejects. An unchanged entry stays as it is.
-    kept = {key: value for key, value in stored.items() if tags.get(key) == current[key]}
+    preserved = {key: value for key, value in stored.items() if tags.get(key) == current[key]}
     remaining, placeholder = dict(tags), None
     if kind in NAMED_BY_TAG:
         name = tags.get("Name", "")
@@ -103,17 +103,19 @@ async def set_tags(cloud: Cloud, kind: Kind, resource: JsonObject, tags: Mapping
                 resource["name"] = name
         else:
             placeholder = resource.get("name") or None
-    native = {key: value for key, value in remaining.items() if _fits(kind, key, value)} | kept
+    native = {key: value for key, value in remaining.items() if _fits(kind, key, value)} | preserved
     if native != stored:
         if kind in WITH_METADATA:
             await cloud.request("PUT", f"{path}/metadata", {"metadata": native})
             resource["metadata"] = native
         else:
-            unchanged = [tag for tag in resource.get("tags") or () if tag.partition("=")[0] in kept]
+            unchanged = [
+                tag for tag in resource.get("tags") or () if tag.partition("=")[0] in preserved
+            ]
             resource["tags"] = unchanged + [
                 f"{key}={value}" if value else key
                 for key, value in native.items()
-                if key not in kept
+                if key not in preserved
             ]
             await cloud.request("PUT", f"{path}/tags", {"tags": resource["tags"]})
     others = {key: value for key, value in remaining.items() if native.get(key) != value}

@@ -49,9 +49,9 @@ def test_image_id_must_be_unique(site: ImageHarness) -> None:
 def test_image_id_cannot_have_the_ec2_id_of_another_projects_image(site: ImageHarness) -> None:
     """An EC2 ID has only the first 17 digits of the UUID."""
     start = "12345678-1234-4234-8234-12345678901"
-    assert site.call("POST", "/v2/images", {"id": f"{start}1"}, who="other").status == 201
+    assert site.call("POST", "/v2/images", {"id": f"{start}1"}, who="member@other").status == 201
     assert site.call("POST", "/v2/images", {"id": f"{start}2"}).status == 409
-    assert site.call("POST", "/v2/images", {"id": f"{start}2"}, who="other").status == 201
+    assert site.call("POST", "/v2/images", {"id": f"{start}2"}, who="member@other").status == 201
 
 
 @pytest.mark.parametrize(
