@@ -47,13 +47,13 @@ class InProcessClient:
     ) -> tuple[int, Any]:
         """Send a request with the caller's identity; return the status and JSON body.
 
-        The body is None if the response is empty.
+        A `body` of bytes is sent unchanged. The returned body is None if the response is empty.
 
         `target` is a path with an optional query, such as `/network/v2.0/ports?…`. `version` is the
         required microversion, such as `volume 3.42`.
         """
         path, _, query = target.partition("?")
-        data = b"" if body is None else msgspec.json.encode(body)
+        data = (body or b"") if isinstance(body, bytes | None) else msgspec.json.encode(body)
         headers = {b"content-type": content_type.encode(), b"accept": JSON[1].encode()}
         if version:
             headers[HEADER.encode()] = version.encode()

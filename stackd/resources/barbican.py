@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import base64
 from typing import Any, ClassVar
 from urllib.parse import quote
 
+from core.api.in_process_client import error_of
+from core.errors import Refused
 from stackd.resources.base import Property, ResourceContext, optional_strings, replacing
 from stackd.resources.rest_resource import RestResource, service_attributes
 
@@ -41,21 +44,37 @@ class Secret(BarbicanResource):
     properties: ClassVar = replacing(
         {
             **optional_strings("name", "payload", "payload_content_type", "secret_type"),
-            **optional_strings("algorithm", "expiration", "mode", "payload_content_encoding"),
+            **optional_strings("algorithm", "expiration", "mode"),
+            "payload_content_encoding": Property(allowed=("base64",)),
             "bit_length": Property("integer", minimum=1),
         }
     )
 
     def fields(self, values: dict[str, Any]) -> dict[str, Any]:
-        return {"payload_content_type": "text/plain", **values} if "payload" in values else values
+        if "payload" not in values:
+            return values
+        if "payload_content_encoding" in values:
+            return {name: values[name] for name in values if not name.startswith("payload")}
+        return {"payload_content_type": "text/plain", **values}
 
-    async def prepare_create(self, context: ResourceContext) -> None:
-        """Store a binary payload outside the transaction, because PKCS#12 is slow to convert."""
-        if context.properties["payload_content_encoding"]:
-            context.data["stored"] = await super().create(context)
-
-    async def create(self, context: ResourceContext) -> str:
-        return str(context.data.pop("stored", None) or await super().create(context))
+    async def check_create_complete(self, context: ResourceContext) -> bool:
+        """Upload a binary payload. PKCS#12 is too slow to convert in `create`'s transaction."""
+        values = context.properties
+        is_binary = values["payload"] is not None and values["payload_content_encoding"]
+        if not is_binary or "content_types" in await self.show(context):
+            return True
+        try:
+            data = base64.b64decode("".join(values["payload"].split()), validate=True)
+        except ValueError:
+            raise Refused("InvalidPayload", "the payload is not valid Base64") from None
+        caller = context.service.context(context.stack["project_id"], context.stack["user_id"])
+        content_type = values["payload_content_type"] or "application/octet-stream"
+        status, response = await context.service.apps.request(
+            caller, "PUT", self._path_of(context), data, content_type=content_type
+        )
+        if status >= 300:
+            raise error_of(status, response)
+        return True
 
 
 class CertificateContainer(BarbicanResource):

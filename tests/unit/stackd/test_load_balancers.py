@@ -146,6 +146,19 @@ def test_secret_reference_satisfies_its_constraint(site: BalancerSite) -> None:
     assert site.stack("POST", "/validate", body).status == 400
 
 
+def test_binary_secret_is_not_leaked_by_a_failed_transaction(
+    site: BalancerSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    secret = resource("OS::Barbican::Secret", payload="AP8=", payload_content_encoding="base64")
+    with monkeypatch.context() as patch:
+        patch.setattr("stackd.engine.resource_updater.ROWS_MAX", 0)
+        assert site.make(template_of(secret=secret))["stack_status"] == "CREATE_FAILED"
+    assert call_service(site, "GET", "/key-manager/v1/secrets")["secrets"] == []
+    completed_ids(site, site.change(template_of(secret=secret)))
+    (stored,) = call_service(site, "GET", "/key-manager/v1/secrets")["secrets"]
+    assert stored["content_types"] == {"default": "application/octet-stream"}
+
+
 def amazon_template(size: int, image_priority: int, check_path: str) -> dict[str, Any]:
     def rule(priority: int, path: str, action: Any) -> dict[str, Any]:
         properties = {"ListenerArn": ref("listener"), "Priority": priority, "Actions": [action]}
