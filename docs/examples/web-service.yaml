@@ -8,6 +8,11 @@ Parameters:
   Team: {Type: String, Default: web}
   CpuThreshold: {Type: Number, Default: 80}
   SignalCommand: {Type: String, Default: /opt/aws/bin/cfn-signal}
+  Certificate: {Type: String, Default: "", Description: A key manager secret's URL for HTTPS}
+  AdminCertificate: {Type: String, Default: "", Description: A second certificate for SNI}
+Conditions:
+  HasHttps: !Not [!Equals [!Ref Certificate, ""]]
+  HasSni: !And [!Condition HasHttps, !Not [!Equals [!Ref AdminCertificate, ""]]]
 Resources:
   Vpc:
     Type: AWS::EC2::VPC
@@ -58,10 +63,11 @@ Resources:
   WebAccess:
     Type: AWS::EC2::SecurityGroup
     Properties:
-      GroupDescription: HTTP
+      GroupDescription: HTTP and HTTPS
       VpcId: !Ref Vpc
       SecurityGroupIngress:
         - {IpProtocol: tcp, FromPort: 80, ToPort: 80, CidrIp: 0.0.0.0/0}
+        - {IpProtocol: tcp, FromPort: 443, ToPort: 443, CidrIp: 0.0.0.0/0}
 
   Assets:
     Type: AWS::S3::Bucket
@@ -169,7 +175,14 @@ Resources:
       SecurityGroups: [!Ref WebAccess]
   WebTargets:
     Type: AWS::ElasticLoadBalancingV2::TargetGroup
-    Properties: {VpcId: !Ref Vpc, Protocol: HTTP, Port: 80, HealthCheckPath: /}
+    Properties:
+      VpcId: !Ref Vpc
+      Protocol: HTTP
+      Port: 80
+      HealthCheckPath: /
+      HealthCheckIntervalSeconds: 5
+      HealthCheckTimeoutSeconds: 4
+      HealthyThresholdCount: 2
   AdminTargets:
     Type: AWS::ElasticLoadBalancingV2::TargetGroup
     Properties:
@@ -177,6 +190,8 @@ Resources:
       Protocol: HTTP
       Port: 80
       HealthCheckPath: /admin/
+      HealthCheckIntervalSeconds: 5
+      HealthCheckTimeoutSeconds: 4
       Targets: [{Id: !Ref Admin}]
   Http:
     Type: AWS::ElasticLoadBalancingV2::Listener
@@ -195,6 +210,22 @@ Resources:
         - {Field: path-pattern, Values: [/admin/*]}
       Actions:
         - {Type: forward, TargetGroupArn: !Ref AdminTargets}
+  Https:
+    Type: AWS::ElasticLoadBalancingV2::Listener
+    Condition: HasHttps
+    Properties:
+      LoadBalancerArn: !Ref Balancer
+      Protocol: HTTPS
+      Port: 443
+      Certificates: [{CertificateArn: !Ref Certificate}]
+      DefaultActions:
+        - {Type: forward, TargetGroupArn: !Ref WebTargets}
+  Sni:
+    Type: AWS::ElasticLoadBalancingV2::ListenerCertificate
+    Condition: HasSni
+    Properties:
+      ListenerArn: !Ref Https
+      Certificates: [{CertificateArn: !Ref AdminCertificate}]
 Outputs:
   Url: {Value: !Sub "http://${Balancer.DNSName}/"}
   AdminInstance: {Value: !Ref Admin}
