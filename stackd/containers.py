@@ -96,23 +96,22 @@ class Containers:
         """
         return await self._send(stack, method, f"/v1/{account_of(stack)}/{path}", body, headers)
 
-    async def put_notification(self, stack: Owner, bucket: str, document: str) -> None:
-        """Set the S3 notification configuration of a bucket. Raises Refused or Unavailable."""
-        target = f"/{path_of(bucket)}?notification"
-        reply = await self._send(stack, "PUT", target, document.encode(), None)
-        if reply.status >= 300:
-            raise Refused("Refused", _error_text(reply))
-
-    async def set_policy(self, stack: Owner, bucket: str, document: str) -> None:
-        """Set a bucket's policy, or delete it if `document` is empty.
+    async def configure(self, stack: Owner, bucket: str, setting: str, document: str) -> None:
+        """Set a bucket's S3 subresource, such as `policy`, or delete it if `document` is empty.
 
         Raises:
             NotFound, Refused, Unavailable: The request failed.
         """
-        method, target = "PUT" if document else "DELETE", f"/{path_of(bucket)}?policy"
+        method, target = "PUT" if document else "DELETE", f"/{path_of(bucket)}?{setting}"
         reply = await self._send(stack, method, target, document.encode(), None)
         if reply.status >= 300:
             raise (NotFound if reply.status == 404 else Refused)("Refused", _error_text(reply))
+
+    async def has_policy(self, stack: Owner, bucket: str) -> bool:
+        """Return True if the bucket exists and has a policy. Raises Refused or Unavailable."""
+        return (
+            await self._send(stack, "GET", f"/{path_of(bucket)}?policy", b"", None)
+        ).status < 300
 
     async def _send(
         self, stack: Owner, method: str, target: str, body: bytes, headers: dict[str, str] | None

@@ -94,7 +94,10 @@ CONDITION_HEADERS = (b"referer", b"user-agent")
 # Pages of all buckets share one origin. A page must not find the response to another page's signed
 # request in the browser cache.
 VARY_AUTHORIZATION = ("Vary", "Authorization")
-TOKEN_OPERATIONS = frozenset({("PUT", "notification"), ("PUT", "policy"), ("DELETE", "policy")})
+TOKEN_OPERATIONS = frozenset(
+    {("PUT", "notification"), ("GET", "policy")}
+    | {(method, query) for method in ("PUT", "DELETE") for query in ("policy", "publicAccessBlock")}
+)
 
 
 def _handlers() -> dict[str, Handler]:
@@ -307,7 +310,7 @@ class S3Api:
     async def _unsigned_caller(self, request: Request) -> Identity:
         """Return the identity of an unsigned request, which is usually anonymous.
 
-        Swift has no notifications or bucket policies, so stacks set them with a Keystone token.
+        Stacks use a Keystone token for the bucket settings that Swift lacks (`TOKEN_OPERATIONS`).
         """
         token = request.header("x-auth-token")
         if token is None or (request.method, request.query) not in TOKEN_OPERATIONS:

@@ -10,11 +10,12 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 
 from authd.accounts.policies import BUILT_IN
-from core.errors import NotFound
+from core.errors import NotFound, Refused
 from ec2d.mapping import instance_settings
-from stackd.db.stacks import COMPLETE, CREATE
+from stackd.db.stacks import CREATE, DELETE, FAILED
 from stackd.fault import TemplateFault
 from stackd.resources.amazon import TAGS, tags_of, with_account_number
+from stackd.resources.amazon_mapped import project_resources
 from stackd.resources.amazon_user import IamResource, call_iam, generated_iam_name
 from stackd.resources.base import (
     IN_PLACE,
@@ -25,7 +26,9 @@ from stackd.resources.base import (
     ResourceType,
     not_implemented,
 )
+from stackd.tables.resource import ResourceRow
 
+BUCKET_POLICY = "AWS::S3::BucketPolicy"
 AWS_MANAGED = "arn:aws:iam::aws:policy/"
 DOCUMENT = Property(required=True, change=IN_PLACE)  # A map becomes JSON text.
 PATH = Property(default="/", change=REPLACE)
@@ -256,30 +259,64 @@ class BucketPolicy(ResourceType):
         "PolicyDocument": DOCUMENT,
     }
 
+    async def _other_owners(self, context: ResourceContext) -> list[ResourceRow]:
+        """Return the project's other policy resources for the same bucket."""
+        return [
+            row
+            for row in await project_resources(context, BUCKET_POLICY)
+            if row["id"] != context.row["id"]
+            and row["properties"]["Bucket"] == context.properties["Bucket"]
+            and _is_applied(row)
+        ]
+
+    async def prepare_create(self, context: ResourceContext) -> None:
+        containers, bucket = context.service.containers, context.properties["Bucket"]
+        context.data["had_policy"] = await containers.has_policy(context.stack, bucket)
+
+    async def create(self, context: ResourceContext) -> str:
+        """Claim the bucket. As in AWS, it may only have the policy of this resource's predecessor.
+
+        Otherwise the deletion of one resource would remove the policy of another.
+        """
+        owners = {(row["stack_id"], row["name"]) for row in await self._other_owners(context)}
+        is_taken = context.data.pop("had_policy") or owners
+        if is_taken and owners != {(context.stack["id"], context.row["name"])}:
+            text = f"The bucket policy already exists on bucket {context.properties['Bucket']}."
+            raise Refused("AlreadyExists", text)
+        return context.generated_name()
+
     async def check_create_complete(self, context: ResourceContext) -> bool:
         """Set the policy. The object store cannot be called in the transaction of `create`."""
-        values = context.properties
+        values, containers = context.properties, context.service.containers
         document = await with_account_number(context, values["PolicyDocument"])
-        await context.service.containers.set_policy(context.stack, values["Bucket"], document)
+        if not document:
+            raise Refused("MalformedPolicy", "PolicyDocument is empty")
+        await containers.configure(context.stack, values["Bucket"], "policy", document)
         return True
 
     async def remove(self, context: ResourceContext) -> None:
         """Record whether the policy was ever set."""
-        row = context.row
-        context.data.setdefault("is_applied", row["action"] != CREATE or row["status"] == COMPLETE)
+        context.data["is_applied"] = _is_applied(context.row)
 
     async def is_deleted(self, context: ResourceContext) -> bool:
-        """Delete the policy, unless this resource never replaced the bucket's previous one."""
-        if context.data.get("is_applied"):
+        """Delete the policy, unless it was never set or now belongs to a replacement."""
+        if context.data.get("is_applied") and all(
+            row["action"] == DELETE for row in await self._other_owners(context)
+        ):
             bucket = context.properties["Bucket"]
             with contextlib.suppress(NotFound):
-                await context.service.containers.set_policy(context.stack, bucket, "")
+                await context.service.containers.configure(context.stack, bucket, "policy", "")
         return True
+
+
+def _is_applied(row: ResourceRow) -> bool:
+    """Return True if a resource may have set its bucket's policy."""
+    return bool(row["data"].get("is_applied", (row["action"], row["status"]) != (CREATE, FAILED)))
 
 
 RESOURCE_TYPES: dict[str, ResourceType] = {
     "AWS::IAM::InstanceProfile": InstanceProfile(),
     "AWS::IAM::Policy": Policy(),
     "AWS::IAM::Role": Role(),
-    "AWS::S3::BucketPolicy": BucketPolicy(),
+    BUCKET_POLICY: BucketPolicy(),
 }

@@ -208,11 +208,17 @@ def _header_value(value: Any) -> str:
 # Bucket settings that are accepted because they match the default behaviour: property -> part ->
 # value.
 DEFAULT_SETTINGS: Mapping[str, Mapping[str, Any]] = {
-    "PublicAccessBlockConfiguration": dict.fromkeys(
-        ("BlockPublicAcls", "BlockPublicPolicy", "IgnorePublicAcls", "RestrictPublicBuckets"), True
-    ),
     "VersioningConfiguration": {"Status": "Suspended"},
 }
+ACCESS_BLOCK = "PublicAccessBlockConfiguration"
+BLOCK_FLAGS = ("BlockPublicAcls", "BlockPublicPolicy", "IgnorePublicAcls", "RestrictPublicBuckets")
+
+
+def _access_block_xml(flags: Mapping[str, Any]) -> str:
+    elements = (
+        f"<{name}>{'true' if flags.get(name) else 'false'}</{name}>" for name in BLOCK_FLAGS
+    )
+    return f"<{ACCESS_BLOCK}>{''.join(elements)}</{ACCESS_BLOCK}>" if flags else ""
 
 
 class Bucket(Translated):
@@ -223,6 +229,9 @@ class Bucket(Translated):
         "BucketName": Property(change=REPLACE),
         "AccessControl": Property(allowed=("Private",), change=IN_PLACE),
         **{name: Property("map", change=IN_PLACE) for name in DEFAULT_SETTINGS},
+        ACCESS_BLOCK: Property(
+            "map", parts=dict.fromkeys(BLOCK_FLAGS, Property("boolean")), change=IN_PLACE
+        ),
         bucket_notifications.NAME: bucket_notifications.SCHEMA,
     }
     attributes: ClassVar = {
@@ -250,20 +259,24 @@ class Bucket(Translated):
         return {"name": bucket}
 
     async def update(self, context: ResourceContext, changed: Mapping[str, Any]) -> None:
-        """Also record whether `check_create_complete` must remove the notifications."""
+        """Also record whether `check_create_complete` must remove a setting."""
         await super().update(context, changed)
         record_dropped(context, "settings", lambda values: filter(values.get, values))
 
     async def check_create_complete(self, context: ResourceContext) -> bool:
-        """Create or update the bucket, and then its notification configuration."""
+        """Create or update the bucket, and then its public access block and notifications."""
         if not await super().check_create_complete(context):
             return False
-        configuration = context.properties.get(bucket_notifications.NAME)
-        if configuration or bucket_notifications.NAME in context.data.get("dropped_settings", ()):
-            document = bucket_notifications.to_xml(configuration or {})
-            await context.service.containers.put_notification(
-                context.stack, context.id, await with_account_number(context, document)
-            )
+        for name, setting, to_xml in (
+            (ACCESS_BLOCK, "publicAccessBlock", _access_block_xml),
+            (bucket_notifications.NAME, "notification", bucket_notifications.to_xml),
+        ):
+            configuration = context.properties.get(name)
+            if configuration or name in context.data.get("dropped_settings", ()):
+                document = await with_account_number(context, to_xml(configuration or {}))
+                await context.service.containers.configure(
+                    context.stack, context.id, setting, document
+                )
         return True
 
     def map_attributes(

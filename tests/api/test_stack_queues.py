@@ -10,6 +10,7 @@ from typing import Any
 
 import boto3
 import pytest
+from botocore.exceptions import ClientError
 from keystoneauth1.identity import v3
 from keystoneauth1.session import Session
 
@@ -85,6 +86,44 @@ def test_template_with_all_aws_messaging_types_is_created_used_updated_and_delet
     cfn.get_waiter("stack_delete_complete").wait(**WAIT)
     assert "QueueUrls" not in sqs.list_queues()
     assert (sns.list_topics()["Topics"], s3.list_buckets()["Buckets"]) == ([], [])
+
+
+def test_bucket_policy_obeys_the_access_block_and_never_removes_another_policy(
+    cloud: RunningCloud,
+) -> None:
+    cfn, s3 = aws_client(cloud, "cloudformation"), aws_client(cloud, "s3")
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
+    public = {"Statement": [statement | {"Resource": "arn:aws:s3:::site/*"}]}
+
+    def apply(action: str, *, is_blocked: bool, policy: str = "") -> str:
+        block = {"PublicAccessBlockConfiguration": {"BlockPublicPolicy": True}}
+        bucket = {"BucketName": "site"} | (block if is_blocked else {})
+        resources = {"Site": {"Type": "AWS::S3::Bucket", "Properties": bucket}}
+        if policy:
+            properties = {"Bucket": {"Ref": "Site"}, "PolicyDocument": public}
+            resources[policy] = {"Type": "AWS::S3::BucketPolicy", "Properties": properties}
+        getattr(cfn, action)(StackName="site", TemplateBody=json.dumps({"Resources": resources}))
+        deadline = load_clock.now_s() + 60
+        while "PROGRESS" in (
+            status := cfn.describe_stacks(StackName="site")["Stacks"][0]["StackStatus"]
+        ):
+            assert load_clock.now_s() < deadline
+        return str(status)
+
+    rolled_back = "UPDATE_ROLLBACK_COMPLETE"
+    assert apply("create_stack", is_blocked=True) == "CREATE_COMPLETE"
+    assert apply("update_stack", is_blocked=True, policy="First") == rolled_back
+    assert apply("update_stack", is_blocked=False, policy="First") == "UPDATE_COMPLETE"
+    assert apply("update_stack", is_blocked=False, policy="Renamed") == rolled_back
+    assert s3.get_bucket_policy_status(Bucket="site")["PolicyStatus"]["IsPublic"]
+    assert apply("update_stack", is_blocked=False) == "UPDATE_COMPLETE"
+    with pytest.raises(ClientError, match="NoSuchBucketPolicy"):
+        s3.get_bucket_policy(Bucket="site")
+    s3.put_bucket_policy(Bucket="site", Policy=json.dumps(public))
+    assert apply("update_stack", is_blocked=False, policy="First") == rolled_back
+    assert s3.get_bucket_policy_status(Bucket="site")["PolicyStatus"]["IsPublic"]
+    cfn.delete_stack(StackName="site")
+    cfn.get_waiter("stack_delete_complete").wait(**WAIT | {"StackName": "site"})
 
 
 def test_stack_user_can_use_only_its_own_queue(cloud: RunningCloud) -> None:

@@ -128,9 +128,8 @@ def test_values_invalid_in_headers_are_rejected(
 
 
 def test_bucket_is_a_container_with_an_s3_compatible_name(site: OrchestrationHarness) -> None:
-    block_public = {"PublicAccessBlockConfiguration": {"BlockPublicAcls": True}}
     arn = {"get_attr": ["Logs_1", "Arn"]}
-    bucket = resource("AWS::S3::Bucket", **block_public)
+    bucket = resource("AWS::S3::Bucket")
     site.make(template_of({"arn": arn}, Logs_1=bucket), "Web_Site")
     (name,) = site.run(site.objects.names(DEMO))
     assert name.startswith("web-site-logs-1-")
@@ -145,7 +144,7 @@ def test_bucket_is_a_container_with_an_s3_compatible_name(site: OrchestrationHar
         {"BucketName": "Upper"},
         {"AccessControl": "PublicRead"},
         {"VersioningConfiguration": {"Status": "Enabled"}},
-        {"PublicAccessBlockConfiguration": {"BlockPublicAcls": False}},
+        {"PublicAccessBlockConfiguration": {"BlockPublicAcl": True}},
         {"Tags": []},
     ],
 )
