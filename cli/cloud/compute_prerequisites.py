@@ -19,6 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from cli.main import find_system_tools
+from core.errors import RingstackError
 from core.installation import AGENTS_SUFFIX, Installation
 
 INSTALLED_COMMAND = Path("/usr/local/bin/ringstack")  # Created by `make install`.
@@ -28,7 +29,10 @@ PACKAGES = {  # Debian package of each program.
     "virtlogd": "libvirt-daemon",
     "ssh": "openssh-client",  # Used by the demo.
 }
-TOOLS = {  # Tools for non-raw images and for `ringstack volume attach`.
+HAPROXY = "haproxy"  # For load balancers.
+TOOLS = {
+    "haproxy": HAPROXY,
+    # Tools for non-raw images and for `ringstack volume attach`.
     "qemu-img": "qemu-utils",
     "nbdfuse": "libnbd-bin",
     "nbdkit": "nbdkit",
@@ -129,11 +133,13 @@ def install(report: Callable[[str], None] = lambda _: None) -> None:
 
     Raises:
         subprocess.CalledProcessError: A command failed. The error holds its output.
+        RingstackError: HAProxy could not be installed.
     """
     from cli.guest.image import missing_packages as missing_for_image
+    from noded.database_cluster import packages as cluster_packages
 
-    package_names = sorted({*missing_packages(), *missing_tool_packages(), *missing_for_image()})
-    if package_names:
+    missing = {*missing_packages(), *missing_tool_packages(), *missing_for_image()}
+    if package_names := sorted(missing - {HAPROXY}):
         report("[1/3] Updating Debian's package lists")
         run_with_progress(["apt-get", "update"], report)
         report(f"[2/3] Installing {len(package_names)} Debian packages and their dependencies")
@@ -147,6 +153,8 @@ def install(report: Callable[[str], None] = lambda _: None) -> None:
         subprocess.run(command, check=True, capture_output=True, text=True)
     if not has_novnc():
         install_novnc()
+    if HAPROXY in missing:  # This installer keeps Debian's own HAProxy service from starting.
+        cluster_packages.install(report, is_controller=False)
 
 
 def run_with_progress(command: list[str], report: Callable[[str], None]) -> None:
@@ -214,7 +222,7 @@ def main() -> None:
         return
     if not is_complete() or missing_tool_packages():
         sys.stdout.write(
-            "installing packages for servers and volumes (QEMU, libvirt, dnsmasq, NBD)\n"
+            "installing packages for servers and volumes (QEMU, libvirt, dnsmasq, NBD, HAProxy)\n"
         )
         sys.stdout.flush()
         try:
@@ -222,6 +230,9 @@ def main() -> None:
         except subprocess.CalledProcessError as error:
             sys.stdout.write(f"installation is incomplete: `{' '.join(error.cmd)}` failed\n")
             sys.stdout.writelines(f"  {line}\n" for line in (error.stderr or "").splitlines()[-3:])
+            sys.stdout.write("the other services are not affected; run `make setup` to retry\n")
+        except RingstackError as error:
+            sys.stdout.write(f"load balancers are unavailable: {error.message}\n")
             sys.stdout.write("the other services are not affected; run `make setup` to retry\n")
 
 
