@@ -166,8 +166,8 @@ def checked_body(reply: Reply) -> Body:
         return body
     inner: Any = next(iter(body.values()), None)
     source = inner if isinstance(inner, dict) else body
-    # The telemetry API uses `description`.
-    detail = source.get("message") or source.get("description")
+    # The telemetry API uses `description`, and the Load Balancer API uses `faultstring`.
+    detail = source.get("message") or source.get("description") or source.get("faultstring")
     detail = detail.get("reason") if isinstance(detail, dict) else detail
     message = str(detail or f"the service returned HTTP {reply.status}")
     if reply.status == 404:
