@@ -108,7 +108,7 @@ def render(balancer: Balancer, directory: str, threads: int = 1) -> dict[str, st
             f"user {USER}",
             f"group {USER}",
             f"chroot {directory}/{CHROOT}",
-            f"stats socket {directory}/{SOCKET} mode 600 level user expose-fd listeners",
+            f"stats socket {directory}/{SOCKET} mode 600 level operator expose-fd listeners",
             f"server-state-file {directory}/{SERVER_STATE}",
             f"maxconn {CONNECTIONS_MAX}",
             "no strict-limits",

@@ -35,6 +35,7 @@ MEMORY_MIB, THREADS_MAX = 1024, 4
 DRAINING_MAX = 16  # Old processes that may still serve connections after reloads.
 QUERY_TIMEOUT_S, STOP_POLL_S = 2.0, 0.01
 STATE_COLUMNS = 20  # Later columns of a server's state would override its monitor's address.
+SYNCHRONIZED = 0b11  # The flags of a `peers` section that has finished its initial exchange.
 COLUMNS = ("scur", "bin", "bout", "ereq", "stot")  # In the order of the fields of `Counters`.
 
 
@@ -127,6 +128,18 @@ class HaProxy:
         if balancer is None or not balancer.listeners:
             return False
         return not self.pid() or await self._attachment(balancer) != self.record.attachment
+
+    async def would_lose_sessions(self) -> bool:
+        """Return True if a reload would now discard entries for session persistence.
+
+        HAProxy hands over its stick tables only after it has received those of its predecessor,
+        or has waited ten seconds for them.
+        """
+        with contextlib.suppress(OSError):  # A dead or hanging process has nothing to hand over.
+            if re.search(r"used:[1-9]", await self._query("show table")):
+                flags = re.search(r"flags=(0x\w+)", await self._query("show peers"))
+                return flags is not None and int(flags[1], 16) & SYNCHRONIZED != SYNCHRONIZED
+        return False
 
     async def apply(self, balancer: Balancer) -> None:
         """Start, reload or stop HAProxy. After a failure, a running process keeps serving.

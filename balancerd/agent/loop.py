@@ -122,7 +122,8 @@ class Balancers:
         if target and target.version == failed_version and now < failed_at + REAPPLY_S:
             target = None
         try:
-            if target and (fault or target != process.record.balancer):
+            is_due = fault or target != process.record.balancer
+            if target and is_due and not await process.would_lose_sessions():
                 await process.apply(target)
                 self._failures.pop(key, None)
         except (RingstackError, OSError, ValueError) as error:
