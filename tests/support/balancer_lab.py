@@ -7,9 +7,10 @@ import re
 import shutil
 import socket
 import ssl
+import statistics
 import subprocess
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -38,6 +39,15 @@ frontend members
   http-request return status 200 hdr Set-Cookie "session=%[uuid]" if { path /login }
   http-request return status 200 content-type text/plain lf-string "BODY"
 """.replace("BODY", "%[dst_port] %[src] %[hdr(x-forwarded-for)] %[hdr(x-forwarded-proto)]")
+BY_HAND = """
+defaults
+  mode http
+  timeout connect 5s
+  timeout client 50s
+  timeout server 50s
+listen by_hand
+  bind :81
+"""
 
 
 class Answer(http.client.HTTPResponse):
@@ -56,7 +66,7 @@ class BalancerLab(TwoNodeLab):
         self.public = self.id_of(f"{NETWORK}/networks", "public")
         self.router = self.create("routers", external_gateway_info={"network_id": self.public})
         self.change_times_s: list[float] = []
-        self._processes: list[subprocess.Popen[bytes]] = []
+        self._processes: list[subprocess.Popen[Any]] = []
         self._namespaces: list[str] = []
 
     def create(self, collection: str, **attributes: Any) -> dict[str, Any]:
@@ -64,18 +74,27 @@ class BalancerLab(TwoNodeLab):
         key = collection[:-1].replace("-", "_")
         return dict(self.api("POST", f"{NETWORK}/{collection}", {key: attributes})[key])
 
-    def subnet(self, prefix: str, *, routed: bool = True) -> dict[str, Any]:
-        """Create a network with the subnet `prefix`.0/24, whose addresses above 199 stay free."""
+    def subnet(self, prefix: str, *, routed: bool = True, **owner: str) -> dict[str, Any]:
+        """Create a network with the subnet `prefix`.0/24, whose addresses above 199 stay free.
+
+        Unless it is `routed`, the subnet gets its own router. `owner` may hold a `project_id`.
+        """
         pools = [{"start": f"{prefix}.2", "end": f"{prefix}.199"}]
-        network_id = self.create("networks")["id"]
+        network_id = self.create("networks", **owner)["id"]
         subnet = self.create(
             "subnets",
             network_id=network_id,
             cidr=f"{prefix}.0/24",
             ip_version=4,
             allocation_pools=pools,
+            **owner,
         )
-        router = self.router if routed else self.create("routers")
+        gateway = {"network_id": self.public}
+        router = (
+            self.router
+            if routed
+            else self.create("routers", external_gateway_info=gateway, **owner)
+        )
         path = f"{NETWORK}/routers/{router['id']}/add_router_interface"
         self.api("PUT", path, {"subnet_id": subnet["id"]})
         return subnet
@@ -102,7 +121,8 @@ class BalancerLab(TwoNodeLab):
         path = self.root / f"haproxy{len(self._processes)}.cfg"
         path.write_text(config)
         command = command_in_namespace(space, "haproxy", "-db", "-f", str(path))
-        self._processes.append(subprocess.Popen(command))
+        # The kernel divides CPU time between sessions, and a load balancer's HAProxy has its own.
+        self._processes.append(subprocess.Popen(command, start_new_session=True))
         listening = command_in_namespace(space, "ss", "-ltnp")
         until(lambda: f"pid={self._processes[-1].pid}," in run(*listening), "HAProxy's start")
 
@@ -134,7 +154,12 @@ class BalancerLab(TwoNodeLab):
         body = {"loadbalancer": {"vip_subnet_id": subnet["id"], **attributes}}
         balancer = self.change("", "POST", "loadbalancers", body)
         port_id = balancer["vip_port_id"]
-        floating = self.create("floatingips", floating_network_id=self.public, port_id=port_id)
+        floating = self.create(
+            "floatingips",
+            floating_network_id=self.public,
+            port_id=port_id,
+            project_id=balancer["project_id"],
+        )
         return balancer, floating["floating_ip_address"]
 
     def connect(self, address: str, port: int, space: str = "") -> socket.socket:
@@ -154,12 +179,38 @@ class BalancerLab(TwoNodeLab):
         """Start `wrk` on alpha's machine. SIGINT ends it early, with a report."""
         options = ("-t1", f"-c{connections}", f"-d{seconds}s", "--timeout", "60s", url)
         command = command_in_namespace(self.machine, "wrk", *options)
-        return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+        self._processes.append(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+        return self._processes[-1]
+
+    def relative_throughput(
+        self, balancer_id: str, address: str, members: Sequence[str], connections: int
+    ) -> float:
+        """Return the request rate of port 80, divided by that of a hand-configured HAProxy.
+
+        That HAProxy runs in the load balancer's namespace on alpha, so both use the same network
+        path. Short runs alternate, so that other load on the machine affects both equally.
+        """
+        servers = "".join(f"  server s{at} {member}\n" for at, member in enumerate(members))
+        self.haproxy(names.balancer_namespace(space_of(self.alpha), balancer_id), BY_HAND + servers)
+        by_hand = self._processes[-1]
+        until(lambda: self.answers(address) and self.answers(address, 81), "the floating IP")
+        counts: dict[int, list[int]] = {80: [], 81: []}
+        for port in (80, 81, 81, 80) * 12:
+            requests, failures = wrk_result(self.wrk(f"http://{address}:{port}/", 1, connections))
+            assert failures == 0
+            counts[port].append(requests)
+        by_hand.kill()
+        pairs = zip(*counts.values(), strict=True)
+        ratio = statistics.median(ours / max(theirs, 1) for ours, theirs in pairs)
+        print(f"ratio {ratio:.2f} at {statistics.median(counts[80]):.0f} requests/s: {counts}")
+        return ratio
 
     def end(self) -> None:
         for process in self._processes:
             process.kill()
             process.wait()
+            if process.stdout:
+                process.stdout.close()
         for name in self._namespaces:
             run("ip", "netns", "del", name)
         super().end()

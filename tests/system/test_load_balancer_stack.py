@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import signal
+import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -11,7 +15,6 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.support.balancer_lab import BalancerLab, fetch, wrk_result
-from tests.support.running_cloud import kill
 from tests.support.two_node_lab import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -26,55 +29,80 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BalancerLab]:
     machines.end()
 
 
-def kill_guest(server_id: str) -> None:
+def pids_of(program: str, argument: str) -> list[int]:
+    pids = []
     for path in Path("/proc").glob("[0-9]*/cmdline"):
-        try:
-            command = path.read_bytes()
-        except OSError:
-            continue
-        if b"qemu" in command.partition(b"\0")[0] and server_id.encode() in command:
-            kill(int(path.parent.name))
-            return
-    pytest.fail(f"{server_id} has no QEMU process")
+        with contextlib.suppress(OSError):
+            name, _, arguments = path.read_bytes().partition(b"\0")
+            if program.encode() in name and argument.encode() in arguments:
+                pids.append(int(path.parent.name))
+    return pids
+
+
+def failures_of(load: subprocess.Popen[str], phase: str) -> int:
+    load.send_signal(signal.SIGINT)
+    requests, failures = wrk_result(load)
+    print(f"{phase}: {failures} of {requests} requests failed")
+    assert requests > 10 * CONNECTIONS
+    return failures
 
 
 def test_only_requests_to_a_dying_member_fail(lab: BalancerLab) -> None:
     def stack(*arguments: str | Path) -> Any:
         return lab.alpha.run("openstack", "stack", *arguments).stdout
 
-    def output(name: str) -> str:
-        return str(stack("output", "show", "web", name, "-f", "value", "-c", "output_value"))
+    def update(parameters: str) -> None:
+        stack("update", "--wait", "--existing", "--parameter", parameters, "web")
+
+    def members() -> Any:
+        return lab.get(f"pools/{lab.get('pools')[0]['id']}/members")
 
     def health() -> list[str]:
-        members = lab.get(f"pools/{lab.get('pools')[0]['id']}/members")
-        return sorted(member["operating_status"] for member in members)
+        return sorted(member["operating_status"] for member in members())
 
-    stack("create", "--wait", "-t", TEMPLATE, "--parameter", "size=3", "web")
-    url = output("url").strip()
-    address = urlsplit(url).netloc
-    until(lambda: health() == ["ONLINE"] * 3 and lab.answers(address), "the members")
+    def bytes_out() -> int:
+        return int(lab.get(f"loadbalancers/{balancer_id}/stats")["bytes_out"])
+
+    def wait_for_old_connections() -> None:
+        """Wait until every request from before the last reload has an answer or has timed out."""
+        until(lambda: len(pids_of("haproxy", balancer_id)) == 1, "the old processes' exit", 90)
+
+    stack("create", "--wait", "-t", TEMPLATE, "web")
+    url = stack("output", "show", "web", "url", "-f", "value", "-c", "output_value").strip()
+    address, balancer_id = urlsplit(url).netloc, lab.get("loadbalancers")[0]["id"]
+    until(lambda: health() == ["ONLINE"] * 2 and lab.answers(address), "the members")
+    endpoints = [f"{member['address']}:80" for member in members()]
+    assert lab.relative_throughput(balancer_id, address, endpoints, CONNECTIONS) >= 0.9
+
+    load = lab.wrk(url, 900, CONNECTIONS)
+    update("size=3;connection_limit=500")
+    assert lab.get("listeners")[0]["connection_limit"] == 500
+    wait_for_old_connections()
+    assert failures_of(load, "scale-out and listener change") == 0
+    until(lambda: health() == ["ONLINE"] * 3, "the new member")
     assert len({fetch(lab.connect(address, 80)).text for _ in range(6)}) == 3
 
-    load = lab.wrk(url, 600, CONNECTIONS)
-    stack("update", "--wait", "--existing", "--parameter", "connection_limit=500", "web")
-    assert lab.get("listeners")[0]["connection_limit"] == 500
-    load.send_signal(signal.SIGINT)
-    requests, failures = wrk_result(load)
-    print(f"listener change: {failures} of {requests} requests failed")
-    assert (requests > 0, failures) == (True, 0)
+    # A frozen guest stays silent. A killed guest loses its connections, and then boots again.
+    servers = lab.api("GET", "/compute/v2.1/servers")["servers"]
+    [frozen], [killed] = (pids_of("qemu", server["id"]) for server in servers[:2])
+    for pid, number in ((frozen, signal.SIGSTOP), (killed, signal.SIGKILL)):
+        load = lab.wrk(url, 900, CONNECTIONS)
+        before = bytes_out()
+        until(lambda before=before: bytes_out() > before + 50_000, "the load")  # type: ignore[misc]
+        os.kill(pid, number)
+        # These requests start after the death, but before the health monitor detects it.
+        connections = [lab.connect(address, 80) for _ in range(6)]
+        for connection in connections:
+            connection.settimeout(30)
+        with ThreadPoolExecutor(len(connections)) as threads:
+            assert {answer.status for answer in threads.map(fetch, connections)} == {200}
+        until(lambda: "ERROR" in health(), "the health check")
+        update(f"connection_limit={number}00")
+        wait_for_old_connections()
+        # Each connection has one request in flight.
+        assert failures_of(load, f"{number.name} and listener change") <= CONNECTIONS
 
-    load = lab.wrk(url, 600, CONNECTIONS)
-    for dead, server in enumerate(lab.api("GET", "/compute/v2.1/servers")["servers"][:2], 1):
-        kill_guest(server["id"])
-        until(lambda dead=dead: health().count("ERROR") == dead, "the health check")  # type: ignore[misc]
-        stack("update", "--wait", "--existing", "--parameter", f"connection_limit={dead}00", "web")
-    # Requests in flight to a dead member fail at the listener's timeout.
-    path = f"listeners/{lab.get('listeners')[0]['id']}/stats"
-    until(lambda: lab.get(path)["active_connections"] == CONNECTIONS, "the timeouts", 90)
-    load.send_signal(signal.SIGINT)
-    requests, failures = wrk_result(load)
-    print(f"two dead members: {failures} of {requests} requests failed")
-    assert failures <= 2 * CONNECTIONS < requests
-
+    os.kill(frozen, signal.SIGKILL)
     stack("delete", "--wait", "--yes", "web")
     assert lab.get("loadbalancers") == []
+    until(lambda: not pids_of("haproxy", balancer_id), "HAProxy's exit")

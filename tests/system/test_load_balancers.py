@@ -33,17 +33,6 @@ from tests.support.two_node_lab import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 MONITOR = {"type": "HTTP", "delay": 1, "timeout": 1, "max_retries": 1, "max_retries_down": 1}
-BY_HAND = """
-defaults
-  mode http
-  timeout connect 5s
-  timeout client 50s
-  timeout server 50s
-listen by_hand
-  bind :81
-  server first {0}:8001
-  server second {0}:8002
-"""
 
 
 @pytest.fixture(scope="module")
@@ -145,7 +134,7 @@ def test_tls_termination_and_protocols(lab: BalancerLab) -> None:
 
 def test_first_matching_policy_applies(lab: BalancerLab) -> None:
     subnet = lab.subnet("10.2.0")
-    member, url = lab.members(subnet), "http://a.test/%41%[src]$HOME'#x"
+    member, url = lab.members(subnet), "http://a.test/%41%CC$HOME'#x"
 
     def rule(kind: str, comparison: str, value: str, **more: Any) -> dict[str, Any]:
         return {"type": kind, "compare_type": comparison, "value": value} | more
@@ -258,7 +247,9 @@ def test_reloads_keep_connections_persistence_health_and_statistics(lab: Balance
 
 def test_members_are_limited_to_the_networks_of_the_load_balancer(lab: BalancerLab) -> None:
     subnet, routed = lab.subnet("10.4.0"), lab.subnet("10.4.1")
-    attached, foreign = lab.subnet("10.4.2", routed=False), lab.subnet("10.4.3", routed=False)
+    project = lab.api("POST", "/identity/v3/projects", {"project": {"name": "other"}})["project"]
+    attached = lab.subnet("10.4.2", routed=False)
+    foreign = lab.subnet("10.4.3", routed=False, project_id=project["id"])
     gateway = lab.api("GET", f"{NETWORK}/subnets?network_id={lab.public}")["subnets"][0][
         "gateway_ip"
     ]
@@ -270,19 +261,28 @@ def test_members_are_limited_to_the_networks_of_the_load_balancer(lab: BalancerL
             **{"binding:host_id": "alpha"},
         )
     lab.haproxy(lab.machine, "frontend host\n mode http\n bind :8001\n http-request return\n")
+    foreign_member = lab.members(foreign)
+    _, foreign_address = lab.balancer(
+        foreign, project_id=project["id"], listeners=[listener(8001, pool(foreign_member, 8001))]
+    )
+    until(lambda: lab.answers(foreign_address, 8001), "the other project's floating IP")
     pools = [
         pool(lab.members(routed), 8001),
         pool(lab.members(attached), 8001, subnet_id=attached["id"]),
-        *(pool(target, 8001) for target in (lab.members(foreign), gateway, lab.network.address(0))),
+        pool("10.4.0.99", 80),  # The VIP itself.
+        *(
+            pool(target, 8001)
+            for target in (foreign_member, foreign_address, gateway, lab.network.address(0))
+        ),
     ]
     listeners = [
         listener(port, item, timeout_member_connect=200) for port, item in enumerate(pools, 80)
     ]
-    balancer, address = lab.balancer(subnet, listeners=listeners)
+    balancer, address = lab.balancer(subnet, vip_address="10.4.0.99", listeners=listeners)
     until(lambda: lab.answers(address) and lab.answers(address, 81), "the members")
     [port] = lab.api("GET", f"{NETWORK}/ports?device_owner=Octavia:member")["ports"]
     assert fetch(lab.connect(address, 81)).text.split()[1] == port["fixed_ips"][0]["ip_address"]
-    assert [fetch(lab.connect(address, port)).status for port in (82, 83, 84)] == [503] * 3
+    assert [fetch(lab.connect(address, port)).status for port in range(82, 87)] == [503] * 5
     router = names.router_namespace(space_of(lab.alpha), lab.router["id"])
     assert fetch(lab.connect(gateway, 8001, router)).status == 200
     space = names.balancer_namespace(space_of(node_of(lab, balancer)), balancer["id"])
@@ -301,18 +301,8 @@ def test_throughput_matches_a_configuration_by_hand(lab: BalancerLab) -> None:
     listeners = [listener(80, pool(member, 8001, 8002, healthmonitor=MONITOR))]
     balancer, address = lab.balancer(subnet, listeners=listeners)
     move_to(lab, balancer, lab.alpha)
-    lab.haproxy(
-        names.balancer_namespace(space_of(lab.alpha), balancer["id"]), BY_HAND.format(member)
-    )
-    until(lambda: lab.answers(address) and lab.answers(address, 81), "the floating IP")
-    rates: dict[int, list[int]] = {80: [], 81: []}
-    for port in (80, 81, 81, 80) * 8:
-        requests, failures = wrk_result(lab.wrk(f"http://{address}:{port}/", 1, 32))
-        assert failures == 0
-        rates[port].append(requests)
-    ratio = statistics.median(ours / theirs for ours, theirs in zip(*rates.values(), strict=True))
-    print(f"ratio {ratio:.2f} at {statistics.median(rates[80]):.0f} requests/s")
-    assert ratio >= 0.9, rates
+    members = (f"{member}:8001", f"{member}:8002")
+    assert lab.relative_throughput(balancer["id"], address, members, 32) >= 0.9
 
 
 def test_load_balancer_leaves_a_dead_host(lab: BalancerLab) -> None:
