@@ -328,3 +328,21 @@ def test_load_balancer_leaves_a_dead_host(lab: BalancerLab) -> None:
     until(lambda: lab.answers(address) and not list_namespaces(prefix), "beta's cleanup", 90)
     until(lambda: not haproxy_pid(lab.beta, balancer["id"]), "the removal on beta")
     assert lab.settle(balancer["id"])["provisioning_status"] == "ACTIVE"
+
+
+def test_load_balancer_serves_after_a_restart_of_the_cloud(lab: BalancerLab) -> None:
+    listeners = [{"protocol": "HTTP", "protocol_port": 80}]
+    balancer, address = lab.balancer(lab.subnet("10.7.0"), listeners=listeners)
+    move_to(lab, balancer, lab.alpha)
+    process = Path(f"/proc/{haproxy_pid(lab.alpha, balancer['id'])}")
+    lab.open_to_other_nodes()  # Restarts alpha.
+    assert not (process / "exe").exists()
+
+    def status() -> int:
+        try:
+            return fetch(lab.connect(address, 80)).status
+        except OSError:
+            return 0
+
+    assert until(status, "the restart") == 503
+    assert lab.settle(balancer["id"])["provisioning_status"] == "ACTIVE"
