@@ -94,12 +94,12 @@ class ImageActions(Resource):
         """Snapshot a server's volumes; return the image metadata and the snapshot IDs.
 
         Raises:
-            Fault: 403 if the snapshot quota is exceeded.
+            Fault: 403 if the snapshot quota is exceeded, or 409 if a volume's status forbids it.
         """
         try:
             return await images.start_volume_snapshots(db, self._service, call, row, image_name)
         except Refused as error:
-            raise Fault(403, error.message) from None
+            raise Fault(403 if error.code == "OverQuota" else 409, error.message) from None
 
     async def backup(self, call: ApiRequest) -> ApiResponse:
         """Create a backup image, keeping only the newest `rotation` backups of its type."""

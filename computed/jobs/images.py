@@ -154,7 +154,7 @@ async def start_volume_snapshots(
         The image properties and the snapshot IDs.
 
     Raises:
-        Refused: The snapshot quota is exceeded.
+        Refused: The snapshot quota is exceeded, or a volume's status forbids a snapshot.
     """
     mapping, snapshot_ids = [], []
     for disk in await servers.get_disks(db, row["id"]):
