@@ -58,8 +58,13 @@ async def describe_regions(request: Ec2Request) -> JsonObject:
 
 
 async def describe_availability_zones(request: Ec2Request) -> JsonObject:
-    """List the zones. A zone's ID is its name."""
-    names = _selected(request, "ZoneNames", await zones.zone_names(request.cloud))
+    """List the zones, and the aliases that `ZoneNames` contains. A zone's ID is its name."""
+    names = await zones.zone_names(request.cloud)
+    for name in set(request.parameters.get("ZoneNames", ())).difference(names):
+        if not await zones.exists(request.cloud, name):
+            break
+        names.append(name)
+    names = _selected(request, "ZoneNames", names)
     common = dict.fromkeys(("RegionName", "GroupName", "NetworkBorderGroup"), request.cloud.region)
     common |= {"State": "available", "ZoneType": "availability-zone", "OptInStatus": NO_OPT_IN}
     items = [

@@ -21,6 +21,7 @@ FILTERS = {
     "architecture": "Architecture",
     "image-type": "ImageType",
     "platform": "Platform",
+    "product-code": "ProductCodes.ProductCodeId",
     "hypervisor": "Hypervisor",
     "virtualization-type": "VirtualizationType",
     "root-device-type": "RootDeviceType",

@@ -21,7 +21,14 @@ FILTERS = {
     "client-token": "ClientToken",
     "reservation-id": "reservation",
     "launch-index": "AmiLaunchIndex",
+    "launch-time": "LaunchTime",
     "architecture": "Architecture",
+    "platform": "Platform",
+    "hypervisor": "Hypervisor",
+    "instance-lifecycle": "InstanceLifecycle",
+    "monitoring-state": "Monitoring.State",
+    "ebs-optimized": "EbsOptimized",
+    "state-reason-code": "StateReason.Code",
     "availability-zone": "Placement.AvailabilityZone",
     "tenancy": "Placement.Tenancy",
     "vpc-id": "VpcId",
@@ -45,6 +52,8 @@ FILTERS = {
         "NetworkInterfaces.Groups.GroupName",
     ),
     "network-interface.network-interface-id": "NetworkInterfaces.NetworkInterfaceId",
+    "network-interface.association.public-ip": "NetworkInterfaces.Association.PublicIp",
+    "network-interface.private-ip-address": "NetworkInterfaces.PrivateIpAddress",
     "network-interface.subnet-id": "NetworkInterfaces.SubnetId",
     "network-interface.vpc-id": "NetworkInterfaces.VpcId",
     "network-interface.mac-address": "NetworkInterfaces.MacAddress",
@@ -53,6 +62,7 @@ FILTERS = {
     ),
     "block-device-mapping.device-name": "BlockDeviceMappings.DeviceName",
     "block-device-mapping.volume-id": "BlockDeviceMappings.Ebs.VolumeId",
+    "block-device-mapping.delete-on-termination": "BlockDeviceMappings.Ebs.DeleteOnTermination",
     "block-device-mapping.status": "BlockDeviceMappings.Ebs.Status",
 }
 
@@ -100,7 +110,7 @@ def _disk_members(
 
 
 def _instance(server: JsonObject, record: JsonObject) -> JsonObject:
-    zone, fault = server["OS-EXT-AZ:availability_zone"], server.get("fault")
+    zone, fault = instances.zone_of(server, record), server.get("fault")
     return {
         "reservation": record.get("reservation") or "r" + INSTANCE.ec2_id(server["id"])[1:],
         "InstanceId": INSTANCE.ec2_id(server["id"]),

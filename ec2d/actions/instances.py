@@ -64,24 +64,28 @@ async def _listed(request: Ec2Request) -> list[JsonObject]:
 async def describe_instances(request: Ec2Request) -> JsonObject:
     """List instances, grouped by the request that launched them."""
     items = await instance_view.describe(request, await _listed(request))
-    result = request.describe("Reservations", items, "InstanceId", instance_view.FILTERS)
+    filters = {**instance_view.FILTERS, "owner-id": lambda _: request.account_number}
+    result = request.describe("Reservations", items, "InstanceId", filters)
     return result | {"Reservations": instance_view.reservations(request, result["Reservations"])}
 
 
 async def describe_instance_status(request: Ec2Request) -> JsonObject:
     """List status checks, which pass if the hypervisor reports that the guest runs."""
-    items = []
+    items, recorded = [], await records.by_uuid(request.cloud, INSTANCE)
     for server in await _listed(request):
         state = state_of(server)
         check: JsonObject = {"Status": "not-applicable"}
-        if state == "running":
+        if state == "running" and server["status"].endswith("REBOOT"):
+            detail = {"Name": "reachability", "Status": "initializing"}
+            check = {"Status": "initializing", "Details": [detail]}
+        elif state == "running":
             is_up = server["OS-EXT-STS:power_state"] == instances.NOVA_RUNNING
             detail = {"Name": "reachability", "Status": "passed" if is_up else "failed"}
             check = {"Status": "ok" if is_up else "impaired", "Details": [detail]}
         elif not request.parameters.get("IncludeAllInstances"):
             continue
         item = {"InstanceId": INSTANCE.ec2_id(server["id"]), "InstanceState": state_member(state)}
-        item["AvailabilityZone"] = server["OS-EXT-AZ:availability_zone"]
+        item["AvailabilityZone"] = instances.zone_of(server, recorded.get(server["id"], {}))
         items.append(item | {"InstanceStatus": check, "SystemStatus": check})
     return request.describe("InstanceStatuses", items, "InstanceId", STATUS_FILTERS)
 

@@ -23,14 +23,15 @@ from ec2d.mapping import (
     resources,
     tags,
     vpcs,
+    zones,
 )
 from ec2d.mapping.cloud import COMPUTE, Cloud
 from ec2d.mapping.ids import EBS_VOLUME, INSTANCE, INTERFACE
-from ec2d.mapping.resources import COMPUTE_VERSION
 from ec2d.protocol.request import reject_unsupported
 
 COUNT_MAX = 100  # Per request, because other database writers wait for the request.
 INTERFACES_MAX = 16
+HOSTNAME_VERSION = "compute 2.90"
 TAGGED_KINDS = (INSTANCE, EBS_VOLUME, INTERFACE)
 PARAMETERS = """
     ImageId InstanceType MinCount MaxCount KeyName UserData TagSpecifications DisableApiTermination
@@ -143,8 +144,6 @@ async def _server_fields(
         fields["key_name"] = name
     if user_data := parameters.get("UserData"):
         fields["user_data"] = check_user_data(user_data)
-    if zone := parameters.get("Placement", {}).get("AvailabilityZone"):
-        fields["availability_zone"] = zone
     mappings = parameters.get("BlockDeviceMappings", ())
     if any(not mapping.get("DeviceName") or "Ebs" not in mapping for mapping in mappings):
         raise Refused("InvalidBlockDeviceMapping", "Each mapping needs DeviceName and Ebs.")
@@ -162,15 +161,21 @@ async def _create_server(
         await _network(request, each, is_only=len(specifications) == 1) for each in specifications
     ]
     port = await resources.fetch(cloud, INTERFACE, networks[0]["port"])
+    zone = parameters.get("Placement", {}).get("AvailabilityZone")
     for address in port["fixed_ips"][:1]:
-        if zone := (await records.get(cloud, ids.SUBNET, address["subnet_id"])).get("zone"):
-            fields = {"availability_zone": zone} | fields
+        zone = zone or (await records.get(cloud, ids.SUBNET, address["subnet_id"])).get("zone")
+    for address in vpcs.ipv4_addresses(port)[:1]:
+        # Names are not unique, and Ansible's inventory merges instances with equal DNS names.
+        fields = fields | {"hostname": "ip-" + address["ip_address"].replace(".", "-")}
+    if zone:
+        fields = fields | {"availability_zone": await zones.compute_zone(cloud, zone)}
     created = await cloud.create(
-        INSTANCE.collection, "server", fields | {"networks": networks}, version=COMPUTE_VERSION
+        INSTANCE.collection, "server", fields | {"networks": networks}, version=HOSTNAME_VERSION
     )
     server = await resources.fetch(cloud, INSTANCE, created["id"])
     if server["status"] == "ERROR":  # No host has room. The transaction is rolled back.
         raise Refused("InsufficientInstanceCapacity", server["fault"]["message"])
+    await instances.record_zone(cloud, server["id"], zone)
     profile, options = parameters.get("IamInstanceProfile"), parameters.get("MetadataOptions")
     await instance_settings.launch(cloud, server["id"], profile, options)
     await tags.set_tags(cloud, INSTANCE, server, request.tags_for(*TAGGED_KINDS))

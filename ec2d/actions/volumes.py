@@ -22,6 +22,7 @@ VOLUME_FILTERS = {
     "volume-type": "VolumeType",
     "status": "State",
     "size": "Size",
+    "create-time": "CreateTime",
     "snapshot-id": "SnapshotId",
     "availability-zone": "AvailabilityZone",
     "encrypted": "Encrypted",
@@ -37,6 +38,7 @@ SNAPSHOT_FILTERS = {
     "volume-size": "VolumeSize",
     "status": "State",
     "progress": "Progress",
+    "start-time": "StartTime",
     "description": "Description",
     "owner-id": "OwnerId",
     "encrypted": "Encrypted",
@@ -51,8 +53,14 @@ def _type_of(volume: JsonObject, record: JsonObject) -> str:
     return str(alias or ("gp2" if native == NATIVE_DEFAULT_TYPE else native))
 
 
-def _state_of(volume: JsonObject, *, is_attached: bool) -> str:
+def _state_of(volume: JsonObject, attachments: list[JsonObject]) -> str:
+    """Return EC2's state, which is `available` until the first attachment is complete.
+
+    Clients continue when the `volume_in_use` waiter passes, but block storage rejects a snapshot or
+    a resize while the attachment is in progress.
+    """
     status = volume["status"]
+    is_attached = any(each["State"] != "attaching" for each in attachments)
     if status in {"creating", "downloading", "restoring-backup"}:
         return "creating"
     if status == "deleting" or status.startswith("error"):
@@ -66,7 +74,7 @@ def _volume(volume: JsonObject, record: JsonObject, attachments: list[JsonObject
         "Size": volume["size"],
         "SnapshotId": SNAPSHOT.ec2_id(volume["snapshot_id"]) if volume["snapshot_id"] else "",
         "AvailabilityZone": record.get("zone") or volume["availability_zone"],
-        "State": _state_of(volume, is_attached=bool(attachments)),
+        "State": _state_of(volume, attachments),
         "CreateTime": volume["created_at"],
         "VolumeType": _type_of(volume, record),
         "Encrypted": volume["encrypted"],
@@ -305,7 +313,8 @@ ACTIONS = {
     "DescribeVolumes": Action(describe_volumes, f"VolumeIds {LISTING}"),
     "AttachVolume": Action(attach_volume, "VolumeId InstanceId Device"),
     "DetachVolume": Action(detach_volume, "VolumeId InstanceId Device Force=false"),
-    "ModifyVolume": Action(modify_volume, "VolumeId Size VolumeType"),
+    # Terraform sends `Iops=0` with every change to a type that can have provisioned IOPS.
+    "ModifyVolume": Action(modify_volume, "VolumeId Size VolumeType Iops=0"),
     "DescribeVolumesModifications": Action(describe_volumes_modifications, f"VolumeIds {LISTING}"),
     "DeleteVolume": Action(delete_volume, "VolumeId"),
     "CreateSnapshot": Action(create_snapshot, "VolumeId Description TagSpecifications"),

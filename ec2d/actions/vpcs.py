@@ -199,7 +199,8 @@ async def create_subnet(request: Ec2Request) -> JsonObject:
     cloud, values = request.cloud, request.parameters
     network = await vpcs.fetch(cloud, request.required("VpcId"))
     zone = values.get("AvailabilityZone") or values.get("AvailabilityZoneId")
-    if zone and zone not in (known := await zones.zone_names(cloud)):
+    if zone and not await zones.exists(cloud, zone):
+        known = await zones.zone_names(cloud)
         text = (
             f"Value ({zone[:80]}) for parameter availabilityZone is invalid. Subnets can currently "
             f"only be created in the following availability zones: {', '.join(known)}."

@@ -2,15 +2,16 @@
 
 An instance's record holds `reservation`, `launch_index`, `client_token`, `protected`, and `image`
 for a volume-backed server. `type` holds the requested instance type and the name of its flavor.
-`next_type` is an instance type that takes effect at the next start.
+`next_type` is an instance type that takes effect at the next start. `zone` holds a requested
+alias and the name of its zone.
 """
 
 from __future__ import annotations
 
-from core.errors import NotFound
+from core.errors import Conflict, NotFound
 from core.json_types import JsonObject
 from core.timestamps import format_seconds
-from ec2d.mapping import ids, records
+from ec2d.mapping import ids, records, zones
 from ec2d.mapping.cloud import Cloud
 from ec2d.mapping.ids import INSTANCE
 from ec2d.mapping.resources import COMPUTE_VERSION
@@ -67,6 +68,18 @@ async def record_type(cloud: Cloud, uuid: str, instance_type: str, flavor: JsonO
     await records.update(cloud, INSTANCE, uuid, type=names, next_type=None)
 
 
+def zone_of(server: JsonObject, record: JsonObject) -> str:
+    """Return the requested alias of a server's zone, or else the zone's name."""
+    native = server["OS-EXT-AZ:availability_zone"] or ""
+    return str(record.get("zone", {}).get(native, native))
+
+
+async def record_zone(cloud: Cloud, uuid: str, zone: str | None) -> None:
+    """Remember a server's requested zone if that name is an alias."""
+    if zone and (native := await zones.compute_zone(cloud, zone)) != zone:
+        await records.update(cloud, INSTANCE, uuid, zone={native: zone})
+
+
 async def list_terminated(cloud: Cloud) -> list[JsonObject]:
     """Return the servers that were deleted in the last hour."""
     since = format_seconds(max(0, cloud.service.now_us() - TERMINATED_VISIBLE_US))
@@ -91,9 +104,16 @@ async def fetch(cloud: Cloud, instance_id: str) -> JsonObject:
 async def act(
     cloud: Cloud, server: JsonObject, action: str, arguments: object = None
 ) -> JsonObject:
-    """Run a Nova server action, and return the response."""
+    """Run a Nova server action, and return the response.
+
+    Raises:
+        Conflict: The server's state, its current task or its lock forbids the action.
+    """
     path = f"{INSTANCE.collection}/{server['id']}/action"
-    return await cloud.request("POST", path, {action: arguments}, version=COMPUTE_VERSION) or {}
+    try:
+        return await cloud.request("POST", path, {action: arguments}, version=COMPUTE_VERSION) or {}
+    except Conflict as error:
+        raise Conflict("IncorrectInstanceState", error.message) from None
 
 
 async def ports_of(cloud: Cloud, server_id: str) -> list[str]:

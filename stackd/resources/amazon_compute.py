@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, ClassVar
 
 from core.errors import Conflict, NotFound
-from ec2d.mapping import block_devices, ids, instance_types, instances, resources
+from ec2d.mapping import block_devices, ids, instance_types, instances, resources, zones
 from ec2d.mapping.addresses import assign_automatic
 from ec2d.mapping.interfaces import create as create_port
 from stackd.db.stacks import FAILED
@@ -173,8 +173,8 @@ class Instance(ResourceType):
         server |= {"key_name": values["KeyName"]} if values["KeyName"] else {}
         if text := _user_data(values["UserData"] or "", context.row["metadata"]):
             server["user_data"] = text
-        if values["AvailabilityZone"]:
-            server["availability_zone"] = values["AvailabilityZone"]
+        if zone := values["AvailabilityZone"]:
+            server["availability_zone"] = await zones.compute_zone(cloud, zone)
         context.data |= {"ports": [], "addresses": []}
         if interfaces := _interfaces(values):
             server["networks"] = [
@@ -195,6 +195,7 @@ class Instance(ResourceType):
             request["os:scheduler_hints"] = {hint["Key"]: hint["Value"] for hint in hints}
         server_id = await launch(context, request)
         await instances.record_type(cloud, server_id, values["InstanceType"], flavor)
+        await instances.record_zone(cloud, server_id, zone)
         return await amazon_roles.configure_instance(context, server_id)
 
     async def _interface(
@@ -451,7 +452,10 @@ class Volume(Translated):
 
     async def create(self, context: ResourceContext) -> str:
         """Create the volume, and record its AWS volume type for the EC2 API."""
-        volume_id = await super().create(await ec2_ids.resolve(context))
+        resolved, zone = await ec2_ids.resolve(context), context.properties["AvailabilityZone"]
+        if zone and await zones.compute_zone(context.cloud, zone) != zone:
+            resolved.properties["AvailabilityZone"] = await zones.volume_zone(context.cloud, zone)
+        volume_id = await super().create(resolved)
         created = await resources.fetch(context.cloud, ids.EBS_VOLUME, volume_id)
         await block_devices.record_type(context.cloud, created, context.properties["VolumeType"])
         return volume_id

@@ -65,6 +65,9 @@ def test_instance_lifecycle(site: OrchestrationHarness, ec2: Any) -> None:
     assert (server["status"], server["flavor"]["id"]) == ("ACTIVE", "2")
     assert show(ec2, instance)["InstanceType"] == "t3.micro"
     ec2.reboot_instances(**listed)
+    (status,) = ec2.describe_instance_status()["InstanceStatuses"]
+    assert status["InstanceStatus"]["Status"] == "initializing"
+    assert error_code(ec2.stop_instances, **listed) == "IncorrectInstanceState"
 
     assert error_code(ec2.terminate_instances, **listed) == "OperationNotPermitted"
     ec2.modify_instance_attribute(**one, Attribute="disableApiTermination", Value="false")
@@ -141,6 +144,7 @@ def test_volumes_keep_their_device_names(site: OrchestrationHarness, ec2: Any) -
     attachment = {"VolumeId": volume, "InstanceId": instance, "Device": "/dev/sdf"}
     assert ec2.attach_volume(**attachment)["State"] == "attaching"
     assert error_code(ec2.attach_volume, **attachment) == "VolumeInUse"
+    assert ec2.describe_volumes()["Volumes"][0]["State"] == "available"  # A snapshot would fail.
     site.run_until_idle()
     selected = filters({"attachment.device": "/dev/sdf", "attachment.status": "attached"})
     (described,) = ec2.describe_volumes(Filters=selected)["Volumes"]
@@ -148,7 +152,8 @@ def test_volumes_keep_their_device_names(site: OrchestrationHarness, ec2: Any) -
     mapping = {"DeviceName": "/dev/sdf", "Ebs": {"DeleteOnTermination": True}}
     ec2.modify_instance_attribute(InstanceId=instance, BlockDeviceMappings=[mapping])
     assert show(ec2, instance)["BlockDeviceMappings"][0]["Ebs"]["DeleteOnTermination"]
-    ec2.modify_volume(VolumeId=volume, Size=2)
+    assert error_code(ec2.modify_volume, VolumeId=volume, Iops=4000) == "UnsupportedOperation"
+    ec2.modify_volume(VolumeId=volume, Size=2, VolumeType="io2", Iops=0)
     site.run_until_idle()
     (modification,) = ec2.describe_volumes_modifications()["VolumesModifications"]
     assert modification["ModificationState"] == "completed"
@@ -179,6 +184,10 @@ def test_image_of_an_instance_with_volumes(site: OrchestrationHarness, ec2: Any)
     sizes = {volume["Attachments"][0]["Device"]: volume["Size"] for volume in volumes}
     assert sizes == {"/dev/xvda": 2, "/dev/sdf": 1}
     ec2.deregister_image(ImageId=image)
+    volume = ec2.create_volume(Size=1, AvailabilityZone="nova")["VolumeId"]
+    site.run_until_idle()
+    ec2.attach_volume(VolumeId=volume, InstanceId=instance, Device="/dev/sdg")
+    assert error_code(ec2.create_image, InstanceId=instance, Name="early").startswith("Incorrect")
 
 
 @pytest.mark.parametrize("key_type", ["rsa", "ed25519"])
@@ -257,3 +266,27 @@ def test_internal_compute_options_are_not_public(site: OrchestrationHarness, ec2
     networks = [{"port": server["id"], "delete_on_termination": True}]
     fields = {"name": "a", "imageRef": IMAGE, "flavorRef": "1", "networks": networks}
     assert b"delete_on_termination" in site.call("POST", "/servers", {"server": fields}).raw
+
+
+def test_aws_zone_names_are_aliases(site: OrchestrationHarness, ec2: Any) -> None:
+    """Terraform replaces a resource whose zone differs from the requested name."""
+    region = ec2.describe_regions()["Regions"][0]["RegionName"]
+    zone, unknown = f"{region}b", "eu-west-1a"
+    vpc = ec2.create_vpc(CidrBlock="10.9.0.0/16")["Vpc"]["VpcId"]
+    block = {"VpcId": vpc, "CidrBlock": "10.9.0.0/24"}
+    assert error_code(ec2.create_subnet, **block, AvailabilityZone=unknown).startswith("Invalid")
+    subnet = ec2.create_subnet(**block, AvailabilityZone=zone)["Subnet"]
+    instance = show(ec2, launch(site, ec2, SubnetId=subnet["SubnetId"]))
+    (status,) = ec2.describe_instance_status()["InstanceStatuses"]
+    volume = ec2.create_volume(Size=1, AvailabilityZone=zone)
+    for item in (subnet, instance["Placement"], status, volume):
+        assert item["AvailabilityZone"] == zone
+    assert instance["PrivateDnsName"].startswith("ip-10-9-0-")
+    (server,) = call_service(site, "GET", "/compute/v2.1/servers/detail")["servers"]
+    assert server["OS-EXT-AZ:availability_zone"] == "nova"
+    (listed,) = ec2.describe_availability_zones(ZoneNames=[zone])["AvailabilityZones"]
+    assert listed["ZoneName"] == zone
+    assert error_code(ec2.describe_availability_zones, ZoneNames=[unknown]).startswith("Invalid")
+    today = f"{instance['LaunchTime']:%Y-%m-%d}T*"
+    assert ec2.describe_instances(Filters=filters({"launch-time": today}))["Reservations"]
+    assert ec2.describe_volumes(Filters=filters({"create-time": today}))["Volumes"]
