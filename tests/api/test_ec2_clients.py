@@ -217,7 +217,7 @@ def test_openstack_resources_are_usable_through_ec2(cloud: RunningCloud, tmp_pat
 def test_terraform_has_no_drift(cloud: RunningCloud, tmp_path: Path) -> None:
     """A second plan is empty, a volume grows in place, and destroy leaves nothing."""
     prefix = tool_install.conda(
-        TOOLS_DIR / "terraform-aws", "terraform", "terraform-provider-aws=5"
+        TOOLS_DIR / "terraform-aws", "terraform", "terraform-provider-aws=6"
     )
     shutil.copy(PROGRAMS / "ec2.tf", tmp_path)
 
@@ -225,13 +225,17 @@ def test_terraform_has_no_drift(cloud: RunningCloud, tmp_path: Path) -> None:
         return cloud.run(prefix / "bin" / "terraform", *words, cwd=tmp_path).stdout
 
     terraform("init", f"-plugin-dir={prefix / 'plugins'}")
+    outputs = set()
     for size in (1, 2):
         options = ("-no-color", "-input=false", f"-var=size={size}")
         terraform("apply", "-auto-approve", *options)
         terraform("plan", "-detailed-exitcode", *options)
+        outputs.add(terraform("output"))
         address = terraform("output", "-raw", "address")
         command = f"grep -qx {size << 21} /sys/block/vdb/size && cat /run/greeting"
         assert ssh(cloud, tmp_path / "key", address, command) == "terraformed"
+    assert len(outputs) == 1, "the second apply replaced a resource"
+    assert [server["Name"] for server in openstack(cloud, "server list")] == ["web"]
     terraform("destroy", "-auto-approve", *options)
 
 

@@ -33,13 +33,14 @@ resource "aws_vpc" "main" {
 resource "aws_subnet" "public" {
   vpc_id                  = aws_vpc.main.id
   cidr_block              = "10.42.1.0/24"
-  availability_zone       = data.aws_availability_zones.all.names[0]
+  availability_zone       = "us-east-1a"
   map_public_ip_on_launch = true
 }
 
 resource "aws_subnet" "private" {
-  vpc_id     = aws_vpc.main.id
-  cidr_block = "10.42.2.0/24"
+  vpc_id            = aws_vpc.main.id
+  cidr_block        = "10.42.2.0/24"
+  availability_zone = data.aws_availability_zones.all.names[0]
 }
 
 resource "aws_internet_gateway" "main" { vpc_id = aws_vpc.main.id }
@@ -142,7 +143,7 @@ resource "aws_instance" "web" {
 resource "aws_ebs_volume" "data" {
   availability_zone = aws_instance.web.availability_zone
   size              = var.size
-  type              = "gp3"
+  type              = var.size == 1 ? "gp2" : "gp3"
   tags              = { Name = "data" }
 }
 
@@ -158,4 +159,6 @@ resource "aws_eip" "web" {
   depends_on = [aws_internet_gateway.main]
 }
 
+output "instance" { value = aws_instance.web.id }
+output "volume" { value = aws_ebs_volume.data.id }
 output "address" { value = aws_eip.web.public_ip }
