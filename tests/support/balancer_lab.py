@@ -168,10 +168,10 @@ class BalancerLab(TwoNodeLab):
             space or self.machine, lambda: socket.create_connection((address, port), timeout=5)
         )
 
-    def answers(self, address: str, port: int = 80) -> bool:
+    def answers(self, address: str, port: int = 80, space: str = "") -> bool:
         """Return True if a request succeeds."""
         try:
-            return fetch(self.connect(address, port)).status == 200
+            return fetch(self.connect(address, port, space)).status == 200
         except OSError:
             return False
 

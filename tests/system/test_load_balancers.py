@@ -139,7 +139,7 @@ def test_first_matching_policy_applies(lab: BalancerLab) -> None:
     def rule(kind: str, comparison: str, value: str, **more: Any) -> dict[str, Any]:
         return {"type": kind, "compare_type": comparison, "value": value} | more
 
-    policies = [
+    policies: list[dict[str, Any]] = [
         {
             "action": "REDIRECT_TO_POOL",
             "redirect_pool": pool(member, 8002),
@@ -203,8 +203,8 @@ def test_reloads_keep_connections_persistence_health_and_statistics(lab: Balance
     def health() -> list[str]:
         return [row["operating_status"] for row in lab.get(members)]
 
-    def served_by(port: int, count: int = 4, **headers: str) -> set[str]:
-        return {fetch(lab.connect(address, port), **headers).text[:4] for _ in range(count)}
+    def served_by(port: int, **headers: str) -> set[str]:
+        return {fetch(lab.connect(address, port), **headers).text[:4] for _ in range(4)}
 
     until(lambda: health() == ["ONLINE", "ONLINE", "ERROR"], "the health checks")
     until(lambda: lab.answers(address), "the floating IP")
@@ -260,7 +260,10 @@ def test_members_are_limited_to_the_networks_of_the_load_balancer(lab: BalancerL
             device_owner="test",
             **{"binding:host_id": "alpha"},
         )
-    lab.haproxy(lab.machine, "frontend host\n mode http\n bind :8001\n http-request return\n")
+    lab.haproxy(
+        lab.machine,
+        "frontend host\n mode http\n timeout client 5s\n bind :8001\n http-request return\n",
+    )
     foreign_member = lab.members(foreign)
     _, foreign_address = lab.balancer(
         foreign, project_id=project["id"], listeners=[listener(8001, pool(foreign_member, 8001))]
@@ -293,6 +296,68 @@ def test_members_are_limited_to_the_networks_of_the_load_balancer(lab: BalancerL
     member["subnet_id"] = lab.subnet("10.4.2", routed=False)["id"]
     with pytest.raises(Conflict, match="overlap"):
         lab.api("POST", f"{LBAAS}/pools/{balancer['pools'][0]['id']}/members", {"member": member})
+
+
+def test_monitors_algorithms_and_certificate_renewal(lab: BalancerLab) -> None:
+    subnet = lab.subnet("10.8.0")
+    member = lab.members(subnet)
+    certificate = {"default_tls_container_ref": store_certificate(lab, "old.test")}
+    terminated = listener(443, pool(member, 8001), protocol="TERMINATED_HTTPS", **certificate)
+    tls_server, tls_address = lab.balancer(subnet, listeners=[terminated])
+    cases = (
+        ("TCP", "LEAST_CONNECTIONS"),
+        ("HTTPS", "SOURCE_IP"),
+        ("TLS-HELLO", "SOURCE_IP_PORT"),
+    )
+    pools = [
+        pool(
+            tls_server["vip_address"],
+            *(443, 444),
+            protocol="HTTPS",
+            lb_algorithm=algorithm,
+            healthmonitor=MONITOR | {"type": kind},
+        )
+        for kind, algorithm in cases
+    ]
+    listeners = [listener(port, item, protocol="HTTPS") for port, item in enumerate(pools, 80)]
+    balancer, address = lab.balancer(subnet, listeners=listeners)
+
+    def health() -> list[str]:
+        paths = (f"pools/{item['id']}/members?sort=protocol_port:asc" for item in balancer["pools"])
+        return [row["operating_status"] for path in paths for row in lab.get(path)]
+
+    until(lambda: health() == ["ONLINE", "ERROR"] * 3, "the health checks")
+    renewal = {"listener": {"default_tls_container_ref": store_certificate(lab, "new.test")}}
+    lab.change(tls_server["id"], "PUT", f"listeners/{tls_server['listeners'][0]['id']}", renewal)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    for target in ((tls_address, 443), (address, 80), (address, 81), (address, 82)):
+        connection = context.wrap_socket(lab.connect(*target))
+        assert b"new.test" in (connection.getpeercert(binary_form=True) or b"")
+        assert fetch(connection).status == 200
+    for item in (balancer, tls_server):
+        lab.api("DELETE", f"{LBAAS}/loadbalancers/{item['id']}?cascade=true")
+
+
+def test_ipv6_address_with_security_groups(lab: BalancerLab) -> None:
+    subnet = lab.subnet("10.9.0")
+    member = lab.members(subnet)
+    ipv6 = lab.create("subnets", network_id=subnet["network_id"], cidr="fd09::/64", ip_version=6)
+    path = f"{NETWORK}/routers/{lab.router['id']}/add_router_interface"
+    lab.api("PUT", path, {"subnet_id": ipv6["id"]})
+    group_id = lab.create("security-groups", name="vip")["id"]
+    rule = {"direction": "ingress", "ethertype": "IPv6", "protocol": "tcp"}
+    ports = {"port_range_min": 80, "port_range_max": 80}
+    lab.create("security-group-rules", security_group_id=group_id, **rule, **ports)
+    listeners = [
+        listener(port, pool(member, 7921 + port, subnet_id=subnet["id"])) for port in (80, 81)
+    ]
+    body = {"vip_subnet_id": ipv6["id"], "vip_sg_ids": [group_id], "listeners": listeners}
+    balancer = lab.change("", "POST", "loadbalancers", {"loadbalancer": body})
+    router = names.router_namespace(space_of(lab.alpha), lab.router["id"])
+    until(lambda: lab.answers(balancer["vip_address"], 80, router), "the IPv6 address")
+    assert not lab.answers(balancer["vip_address"], 81, router)
+    lab.api("DELETE", f"{LBAAS}/loadbalancers/{balancer['id']}?cascade=true")
 
 
 def test_throughput_matches_a_configuration_by_hand(lab: BalancerLab) -> None:
