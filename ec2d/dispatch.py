@@ -96,14 +96,14 @@ async def _run_handler(name: str, request: Ec2Request) -> str:
 def _ids_in(value: Any, depth: int = 2) -> list[str]:
     """Return the first ID of each resource in a result, for the audit log."""
     if isinstance(value, list):
-        return [found for item in value for found in _ids_in(item, depth)]
+        return [resource_id for item in value for resource_id in _ids_in(item, depth)]
     if not isinstance(value, dict) or not depth:
         return []
     names = (
         name for name in value if name.endswith("Id") and name not in {"OwnerId", "ReservationId"}
     )
-    if own := next((value[name] for name in names if value[name]), None):
-        return [str(own)]
+    if direct_id := next((value[name] for name in names if value[name]), None):
+        return [str(direct_id)]
     return _ids_in(list(value.values()), depth - 1)
 
 

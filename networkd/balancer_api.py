@@ -83,17 +83,19 @@ class BalancerPortAPI:
         addresses = await ports.get_addresses(db, [row["id"] for row in existing])
         vip, *member_ports = existing
         vip_subnets = {fixed_ip.subnet_id for fixed_ip in addresses.get(vip["id"], ())}
-        missing, kept = set(subnet_ids) - vip_subnets, [vip]
+        missing, attached = set(subnet_ids) - vip_subnets, [vip]
         for row in member_ports:
             if used := missing & {fixed_ip.subnet_id for fixed_ip in addresses.get(row["id"], ())}:
                 missing -= used
-                kept.append(row)
+                attached.append(row)
             else:
                 await self._delete(db, row)
         if missing:
-            kept += await self._create_member_ports(db, vip, missing, {*subnet_ids, *vip_subnets})
-        groups = await ports.get_group_ids(db, [row["id"] for row in kept])
-        for row in kept:
+            attached += await self._create_member_ports(
+                db, vip, missing, {*subnet_ids, *vip_subnets}
+            )
+        groups = await ports.get_group_ids(db, [row["id"] for row in attached])
+        for row in attached:
             current = row["port_security_enabled"], groups.get(row["id"], [])
             if current != (bool(group_ids), sorted(group_ids)):
                 changes: Partial[PortValues] = {

@@ -278,5 +278,7 @@ def _monitored_servers(state: str, balancer: Balancer) -> str:
     """
     monitored = {pool.id for pool in balancer.pools if pool.monitor}
     servers = (line.split()[:STATE_COLUMNS] for line in state.splitlines())
-    kept = (row for row in servers if len(row) > 1 and row[1].partition(":")[0] in monitored)
-    return "1\n" + "".join(" ".join(row) + "\n" for row in kept)
+    monitored_rows = (
+        row for row in servers if len(row) > 1 and row[1].partition(":")[0] in monitored
+    )
+    return "1\n" + "".join(" ".join(row) + "\n" for row in monitored_rows)

@@ -25,7 +25,7 @@ PENDING = (PENDING_CREATE, PENDING_UPDATE, PENDING_DELETE)
 async def begin_change(
     db: Connection, service: Service, balancer: LoadBalancerRow, status: str = PENDING_UPDATE
 ) -> None:
-    """Send a load balancer's changed rows to its host, or delete it if `status` says so.
+    """Send a load balancer's changed rows to its host, or delete it for PENDING_DELETE.
 
     If no host can run the load balancer, the change ends at once with `ERROR`.
 

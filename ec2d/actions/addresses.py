@@ -54,7 +54,7 @@ async def describe_addresses(request: Ec2Request) -> JsonObject:
     """List the Elastic IPs."""
     cloud, views = request.cloud, []
     public_ips = set(request.parameters.get("PublicIps", ()))
-    wanted = {(await addresses.by_public_ip(cloud, each))["id"] for each in public_ips}
+    address_ids = {(await addresses.by_public_ip(cloud, each))["id"] for each in public_ips}
     nat_gateways = await gateways.nat_gateways_by_address(cloud)
     for address, record in await _elastic_ips(request):
         view = _allocation(request, address) | {"Tags": tags.tag_list(ADDRESS, address, record)}
@@ -68,7 +68,7 @@ async def describe_addresses(request: Ec2Request) -> JsonObject:
                 "NetworkInterfaceOwnerId": request.account_number,
                 "PrivateIpAddress": address["fixed_ip_address"],
             }
-        if not wanted or address["id"] in wanted:
+        if not address_ids or address["id"] in address_ids:
             views.append(view)
     return request.describe("Addresses", views, "AllocationId", FILTERS)
 
@@ -101,12 +101,15 @@ async def disassociate_address(request: Ec2Request) -> None:
     if "AssociationId" not in request.parameters and "PublicIp" in request.parameters:
         await addresses.disassociate(cloud, await _address(request))
         return
-    wanted = addresses.ASSOCIATION.normalize(request.required("AssociationId"))
+    association_id = addresses.ASSOCIATION.normalize(request.required("AssociationId"))
     for address in await vpcs.find(cloud, "floatingips"):
-        if address["port_id"] and addresses.association_id(address, address["port_id"]) == wanted:
+        if (
+            address["port_id"]
+            and addresses.association_id(address, address["port_id"]) == association_id
+        ):
             await addresses.disassociate(cloud, address)
             return
-    raise addresses.ASSOCIATION.not_found(wanted)
+    raise addresses.ASSOCIATION.not_found(association_id)
 
 
 async def release_address(request: Ec2Request) -> None:

@@ -46,14 +46,15 @@ class Ec2Request:
 
     async def fetch_listed(self, kind: Kind, name: str) -> list[tuple[JsonObject, JsonObject]]:
         """Return (resource, record) for the IDs in a list parameter, or for all if it is absent."""
-        if wanted := self.parameters.get(name):
-            found = [
-                await resources.fetch(self.cloud, kind, each) for each in dict.fromkeys(wanted)
+        if requested_ids := self.parameters.get(name):
+            items = [
+                await resources.fetch(self.cloud, kind, each)
+                for each in dict.fromkeys(requested_ids)
             ]
-            return [(each, await records.get(self.cloud, kind, each["id"])) for each in found]
+            return [(each, await records.get(self.cloud, kind, each["id"])) for each in items]
         by_uuid = await records.by_uuid(self.cloud, kind)
-        found = await resources.fetch_all(self.cloud, kind)
-        return [(each, by_uuid.get(each["id"], {})) for each in found]
+        items = await resources.fetch_all(self.cloud, kind)
+        return [(each, by_uuid.get(each["id"], {})) for each in items]
 
     def tags_for(self, kind: Kind, *other_kinds: Kind) -> dict[str, str]:
         """Return the tags that `TagSpecifications` gives for one type of resource.

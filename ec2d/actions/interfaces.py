@@ -171,10 +171,10 @@ async def interfaces_by_server(request: Ec2Request) -> dict[str, list[JsonObject
     """Return each server's `NetworkInterfaces` member, ordered by device index."""
     ports = [port for port in await _ports(request.cloud) if vpcs.server_of(port)]
     pairs = zip(ports, await _views(request, ports), strict=True)
-    found: dict[str, list[JsonObject]] = {}
+    by_server: dict[str, list[JsonObject]] = {}
     for port, view in sorted(pairs, key=lambda pair: pair[1]["Attachment"]["DeviceIndex"]):
-        found.setdefault(port["device_id"], []).append(_for_instance(view))
-    return found
+        by_server.setdefault(port["device_id"], []).append(_for_instance(view))
+    return by_server
 
 
 async def create_network_interface(request: Ec2Request) -> JsonObject:
@@ -200,12 +200,12 @@ async def describe_network_interfaces(request: Ec2Request) -> JsonObject:
     """List the network interfaces."""
     ports = await _ports(request.cloud)
     listed = select_listed(request, INTERFACE, "NetworkInterfaceIds", ports)
-    wanted = {INTERFACE.ec2_id(port["id"]) for port in listed}
+    listed_ids = {INTERFACE.ec2_id(port["id"]) for port in listed}
     # The `tag:` filters read `Tags`, which this type calls `TagSet`.
     views = [
         view | {"Tags": view["TagSet"]}
         for view in await _views(request, ports)
-        if view["NetworkInterfaceId"] in wanted
+        if view["NetworkInterfaceId"] in listed_ids
     ]
     result = request.describe("NetworkInterfaces", views, "NetworkInterfaceId", FILTERS)
     for view in views:

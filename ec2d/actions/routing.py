@@ -67,8 +67,8 @@ async def create_internet_gateway(request: Ec2Request) -> JsonObject:
 
 async def describe_internet_gateways(request: Ec2Request) -> JsonObject:
     """List the internet gateways."""
-    found = await gateways.list_gateways(request.cloud)
-    listed = select_listed(request, IGW, "InternetGatewayIds", found)
+    all_gateways = await gateways.list_gateways(request.cloud)
+    listed = select_listed(request, IGW, "InternetGatewayIds", all_gateways)
     views = [_gateway_view(request, gateway) for gateway in listed]
     return request.describe("InternetGateways", views, "InternetGatewayId", GATEWAY_FILTERS)
 
@@ -140,10 +140,10 @@ async def create_nat_gateway(request: Ec2Request) -> JsonObject:
 
 async def describe_nat_gateways(request: Ec2Request) -> JsonObject:
     """List the NAT gateways."""
-    wanted = dict.fromkeys(request.parameters.get("NatGatewayIds", ()))
-    found = [await gateways.fetch_nat_gateway(request.cloud, each) for each in wanted]
-    found = found or await gateways.list_nat_gateways(request.cloud)
-    views = [await _nat_view(request, gateway) for gateway in found]
+    gateway_ids = dict.fromkeys(request.parameters.get("NatGatewayIds", ()))
+    nat_gateways = [await gateways.fetch_nat_gateway(request.cloud, each) for each in gateway_ids]
+    nat_gateways = nat_gateways or await gateways.list_nat_gateways(request.cloud)
+    views = [await _nat_view(request, gateway) for gateway in nat_gateways]
     # Only this action names its filters `Filter`.
     request.parameters["Filters"] = request.parameters.get("Filter", ())
     return request.describe("NatGateways", views, "NatGatewayId", NAT_FILTERS)

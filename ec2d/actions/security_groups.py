@@ -103,7 +103,7 @@ async def create_security_group(request: Ec2Request) -> JsonObject:
     if name.lower() == security_groups.DEFAULT or name.startswith("sg-"):
         text = f"Value ({name[:80]}) for parameter GroupName is invalid. The name is reserved."
         raise Refused("InvalidParameterValue", text)
-    for other in await security_groups.named(cloud, name, network_id):
+    for other in await security_groups.find_by_name(cloud, name, network_id):
         if (await records.get(cloud, GROUP, other["id"])).get("vpc", default_vpc) == network_id:
             vpc_id = ids.VPC.ec2_id(network_id)
             text = f"The security group '{name}' already exists for VPC '{vpc_id}'"
@@ -172,15 +172,15 @@ async def _requested(
         text = f"The request must contain 1 to {PERMISSIONS_MAX} rules with a CIDR block or a group"
         raise Refused("InvalidParameterValue" if peers else "MissingParameter", text)
     network_id = (await records.get(cloud, GROUP, group["id"])).get("vpc")
-    found = []
+    descriptions = []
     for entry, peer in peers:
         if reference := peer.get("GroupId") or peer.get("GroupName"):
             source = (await security_groups.fetch(cloud, reference, network_id))["id"]
         else:
             source = _cidr(peer.get("CidrIp"), peer.get("CidrIpv6"))
         allowed = security_groups.permission(direction, entry, source)
-        found.append((allowed, peer.get("Description")))
-    return found
+        descriptions.append((allowed, peer.get("Description")))
+    return descriptions
 
 
 def _cidr(ipv4: str | None, ipv6: str | None) -> str:

@@ -37,11 +37,11 @@ async def create_tags(request: Ec2Request) -> None:
 
 async def delete_tags(request: Ec2Request) -> None:
     """Remove the named tags, or all. A tag with a `Value` is removed only if it has that value."""
-    named = request.parameters.get("Tags")
+    requested_tags = request.parameters.get("Tags")
 
     def is_kept(key: str, value: str) -> bool:
-        return named is not None and not any(
-            tag.get("Key") == key and tag.get("Value", value) == value for tag in named
+        return requested_tags is not None and not any(
+            tag.get("Key") == key and tag.get("Value", value) == value for tag in requested_tags
         )
 
     await _edit(request, lambda current: {k: v for k, v in current.items() if is_kept(k, v)})

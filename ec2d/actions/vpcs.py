@@ -63,10 +63,10 @@ def select_listed(
         NotFound: No item has one of the IDs.
     """
     by_id = {kind.ec2_id(item["id"]): item for item in items}
-    wanted = dict.fromkeys(map(kind.normalize, request.parameters.get(parameter) or by_id))
-    for missing in wanted.keys() - by_id.keys():
+    requested_ids = dict.fromkeys(map(kind.normalize, request.parameters.get(parameter) or by_id))
+    for missing in requested_ids.keys() - by_id.keys():
         raise kind.not_found(missing)
-    return [by_id[each] for each in wanted]
+    return [by_id[each] for each in requested_ids]
 
 
 def arn(request: Ec2Request, kind: ids.Kind, ec2_id: str) -> str:

@@ -38,18 +38,18 @@ async def of_vpc(cloud: Cloud, network_id: str) -> str | None:
 
 async def list_gateways(cloud: Cloud) -> list[JsonObject]:
     """Return the internet gateways. `vpc` is the attached network's UUID, or None."""
-    found = {each["id"]: each | {"vpc": None} for each in await resources.fetch_all(cloud, IGW)}
+    by_id = {each["id"]: each | {"vpc": None} for each in await resources.fetch_all(cloud, IGW)}
     for network in await vpcs.list_vpcs(cloud):
         if gateway_id := await of_vpc(cloud, network["id"]):
-            found.setdefault(gateway_id, {"id": gateway_id})["vpc"] = network["id"]
-    return list(found.values())
+            by_id.setdefault(gateway_id, {"id": gateway_id})["vpc"] = network["id"]
+    return list(by_id.values())
 
 
 async def fetch(cloud: Cloud, gateway_id: str) -> JsonObject:
     """Return an internet gateway in the form of `list_gateways`. Raises NotFound."""
-    wanted = IGW.normalize(gateway_id)
+    ec2_id = IGW.normalize(gateway_id)
     for gateway in await list_gateways(cloud):
-        if IGW.ec2_id(gateway["id"]) == wanted:
+        if IGW.ec2_id(gateway["id"]) == ec2_id:
             return gateway
     raise IGW.not_found(gateway_id)
 

@@ -46,8 +46,10 @@ class Kind(NamedTuple):
 
     def not_found(self, resource_id: str) -> NotFound:
         """Return EC2's error for a resource that does not exist."""
-        shown = self.ec2_id(resource_id) if UUID.fullmatch(resource_id) else resource_id[:80]
-        return NotFound(f"{self.error}.NotFound", f"The {self.name} ID '{shown}' does not exist")
+        display_id = self.ec2_id(resource_id) if UUID.fullmatch(resource_id) else resource_id[:80]
+        return NotFound(
+            f"{self.error}.NotFound", f"The {self.name} ID '{display_id}' does not exist"
+        )
 
     def normalize(self, resource_id: str) -> str:
         """Return the EC2 ID for an EC2 ID or a UUID. Raises Refused if it is neither."""
@@ -123,20 +125,20 @@ async def resolve(cloud: Cloud, kind: Kind, resource_id: str) -> str:
         record.id.between(first, last),
     )
     async with cloud.service.database.read() as db:
-        found = await rows.fetch_values(db, statement)
-        if not found and kind.table:
+        matches = await rows.fetch_values(db, statement)
+        if not matches and kind.table:
             native_id = sa.table(kind.table, sa.column("id", sa.String)).c.id
-            found = await rows.fetch_values(
+            matches = await rows.fetch_values(
                 db, sa.select(native_id).where(native_id.between(first, last))
             )
-        if not found and kind is SECURITY_GROUP_RULE:  # A modified rule keeps its first EC2 ID.
+        if not matches and kind is SECURITY_GROUP_RULE:  # A modified rule keeps its first EC2 ID.
             rules = await rows.filter_by(
                 db, tables.record, project_id=cloud.project_id, kind=kind.name
             )
-            found = [rule["id"] for rule in rules if rule["data"].get("ec2_id") == resource_id]
-    if len(found) != 1:
+            matches = [rule["id"] for rule in rules if rule["data"].get("ec2_id") == resource_id]
+    if len(matches) != 1:
         raise kind.not_found(resource_id)
-    return str(found[0])
+    return str(matches[0])
 
 
 async def resolve_reference(cloud: Cloud, kind: Kind, reference: str) -> str:

@@ -54,7 +54,7 @@ async def update(cloud: Cloud, kind: Kind, uuid: str, /, **changes: Any) -> Json
     Raises:
         Refused: The record is too large, or the project has too many.
     """
-    own = record.c.project_id == cloud.project_id, record.c.kind == kind.name
+    scope = record.c.project_id == cloud.project_id, record.c.kind == kind.name
     async with cloud.service.database.write() as db:
         row = await rows.first_by(db, record, project_id=cloud.project_id, id=uuid, kind=kind.name)
         merged = (row["data"] if row else {}) | changes
@@ -63,8 +63,8 @@ async def update(cloud: Cloud, kind: Kind, uuid: str, /, **changes: Any) -> Json
             text = f"The settings of a {kind.name} are limited to {RECORD_BYTES_MAX} bytes."
             raise Refused("ResourceLimitExceeded", text)
         if row is not None:
-            await rows.update_where(db, record, {"data": data}, *own, record.c.id == uuid)
-        elif not kind.table and await rows.count(db, record, *own) >= RECORDS_MAX:
+            await rows.update_where(db, record, {"data": data}, *scope, record.c.id == uuid)
+        elif not kind.table and await rows.count(db, record, *scope) >= RECORDS_MAX:
             text = f"A project can have at most {RECORDS_MAX} resources of the type {kind.name}."
             raise Refused("ResourceLimitExceeded", text)
         elif data or not kind.table:

@@ -55,13 +55,13 @@ async def list_tables(cloud: Cloud) -> list[JsonObject]:
 
 async def fetch(cloud: Cloud, table_id: str) -> JsonObject:
     """Return a route table in the form of `of_vpc`. Raises NotFound."""
-    wanted = TABLE.normalize(table_id)
+    ec2_id = TABLE.normalize(table_id)
     try:
         candidates = await of_vpc(cloud, (await resources.fetch(cloud, TABLE, table_id))["vpc"])
     except NotFound:  # An implied table has no record.
         candidates = await list_tables(cloud)
     for table in candidates:
-        if TABLE.ec2_id(table["id"]) == wanted:
+        if TABLE.ec2_id(table["id"]) == ec2_id:
             return table
     raise TABLE.not_found(table_id)
 
@@ -131,25 +131,25 @@ def other_network(table: JsonObject, other: str) -> Refused:
 
 
 async def _target(cloud: Cloud, table: JsonObject, values: Mapping[str, str | None]) -> JsonObject:
-    named = [str(values[name]) for name in TARGETS if values.get(name)]
-    if len(named) != 1:
+    targets = [str(values[name]) for name in TARGETS if values.get(name)]
+    if len(targets) != 1:
         text = f"The request must contain exactly one of {', '.join(TARGETS)}"
-        raise Refused("InvalidParameterCombination" if named else "MissingParameter", text)
+        raise Refused("InvalidParameterCombination" if targets else "MissingParameter", text)
     # EC2 also accepts a NAT gateway as `GatewayId`.
-    if values.get("NatGatewayId") or named[0].startswith("nat-"):
-        gateway = await gateways.fetch_nat_gateway(cloud, named[0])
+    if values.get("NatGatewayId") or targets[0].startswith("nat-"):
+        gateway = await gateways.fetch_nat_gateway(cloud, targets[0])
         if "deleted_us" in gateway:
-            raise ids.NAT_GATEWAY.not_found(named[0])
+            raise ids.NAT_GATEWAY.not_found(targets[0])
         network_id, target = gateway["vpc"], {"nat_gateway": gateway["id"]}
     elif values.get("GatewayId"):
-        gateway = await gateways.fetch(cloud, named[0])
+        gateway = await gateways.fetch(cloud, targets[0])
         network_id, target = gateway["vpc"] or table["vpc"], {"gateway": gateway["id"]}
     else:
         port = await port_of(cloud, values.get("InstanceId"), values.get("NetworkInterfaceId"))
         network_id = port["network_id"]
         target = {"nexthop": vpcs.ipv4_addresses(port)[0]["ip_address"]}
     if network_id != table["vpc"]:
-        raise other_network(table, named[0])
+        raise other_network(table, targets[0])
     return target
 
 
@@ -295,11 +295,11 @@ async def find_association(cloud: Cloud, association_id: str) -> tuple[JsonObjec
 
     The main association has no subnet, and has the UUID of its table.
     """
-    wanted = ASSOCIATION.normalize(association_id)
+    ec2_id = ASSOCIATION.normalize(association_id)
     for table in await list_tables(cloud):
         main = {table["id"]: None} if table["is_main"] else {}
         for candidate, subnet_id in (table["associations"] | main).items():
-            if ASSOCIATION.ec2_id(candidate) == wanted:
+            if ASSOCIATION.ec2_id(candidate) == ec2_id:
                 return table, subnet_id
     raise ASSOCIATION.not_found(association_id)
 

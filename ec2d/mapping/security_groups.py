@@ -166,10 +166,10 @@ async def set_description(cloud: Cloud, rule: JsonObject, description: str | Non
 async def rules_by_permission(cloud: Cloud, group_id: str) -> dict[Permission, list[JsonObject]]:
     """Return a group's rules. The IPv4 and IPv6 rules for one peer group share a permission."""
     recorded = await records.by_uuid(cloud, RULE)
-    found: dict[Permission, list[JsonObject]] = {}
+    by_permission: dict[Permission, list[JsonObject]] = {}
     for rule in await vpcs.find(cloud, "security_group_rules", security_group_id=group_id):
-        found.setdefault(permission_of(rule, recorded.get(rule["id"], {})), []).append(rule)
-    return found
+        by_permission.setdefault(permission_of(rule, recorded.get(rule["id"], {})), []).append(rule)
+    return by_permission
 
 
 def name_of(group: JsonObject, record: JsonObject) -> str:
@@ -224,7 +224,7 @@ async def delete(cloud: Cloud, group: JsonObject) -> None:
     await records.delete(cloud, group_id)
 
 
-async def named(cloud: Cloud, name: str, network_id: str | None) -> list[JsonObject]:
+async def find_by_name(cloud: Cloud, name: str, network_id: str | None) -> list[JsonObject]:
     """Return the groups with this EC2 name in a VPC, or else those that belong to no VPC."""
     recorded = await records.by_uuid(cloud, GROUP)
     by_vpc: dict[str | None, list[JsonObject]] = {}
@@ -246,7 +246,7 @@ async def fetch(cloud: Cloud, reference: str, network_id: str | None) -> JsonObj
         reference.startswith("sg-") and ids.EC2_ID.fullmatch(reference)
     ):
         return await resources.fetch(cloud, GROUP, reference)
-    groups = await named(cloud, reference, network_id)
+    groups = await find_by_name(cloud, reference, network_id)
     if not groups:
         text = f"The security group '{reference[:80]}' does not exist"
         raise NotFound("InvalidGroup.NotFound", text)

@@ -53,7 +53,7 @@ def tag_list(kind: Kind, resource: JsonObject, record: JsonObject) -> list[JsonO
     return [{"Key": key, "Value": tags[key]} for key in sorted(tags)]
 
 
-def _fits(kind: Kind, key: str, value: str) -> bool:
+def _is_storable(kind: Kind, key: str, value: str) -> bool:
     """Return True if the OpenStack resource can hold a tag."""
     if len(f"{key}={value}") > NATIVE_CHARS_MAX or not f"{key}{value}".isprintable():
         return False
@@ -91,19 +91,21 @@ async def set_tags(cloud: Cloud, kind: Kind, resource: JsonObject, tags: Mapping
     stored = _stored_on(kind, resource)
     current = tags_of(kind, resource, await records.get(cloud, kind, uuid))
     _check(tags, current)
-    # OpenStack clients can store entries that `_fits` rejects. An unchanged entry stays as it is.
+    # OpenStack clients can store entries that `_is_storable` rejects. An unchanged entry stays as it is.
     preserved = {key: value for key, value in stored.items() if tags.get(key) == current[key]}
     remaining, placeholder = dict(tags), None
     if kind in NAMED_BY_TAG:
         name = tags.get("Name", "")
-        if name and name == name.strip() and _fits(kind, "Name", name):
+        if name and name == name.strip() and _is_storable(kind, "Name", name):
             del remaining["Name"]
             if name != resource.get("name"):
                 await cloud.request("PUT", path, {kind.key: {"name": name}})
                 resource["name"] = name
         else:
             placeholder = resource.get("name") or None
-    native = {key: value for key, value in remaining.items() if _fits(kind, key, value)} | preserved
+    native = {
+        key: value for key, value in remaining.items() if _is_storable(kind, key, value)
+    } | preserved
     if native != stored:
         if kind in WITH_METADATA:
             await cloud.request("PUT", f"{path}/metadata", {"metadata": native})

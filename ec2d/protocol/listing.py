@@ -39,7 +39,7 @@ def _values_at(value: Any, steps: Sequence[str]) -> Iterator[str]:
 
 def _pattern(value: str) -> str:
     """Convert a filter value to a regular expression. fnmatch's form cannot backtrack badly."""
-    return translate(re.sub(r"\\([*?\\])|\[", lambda found: f"[{found[1] or '['}]", value))
+    return translate(re.sub(r"\\([*?\\])|\[", lambda match: f"[{match[1] or '['}]", value))
 
 
 def _source(name: str, sources: Mapping[str, FilterSource]) -> FilterSource:

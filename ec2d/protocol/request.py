@@ -28,10 +28,12 @@ def parse_request(model: Model, action: str, form: Mapping[str, str]) -> dict[st
     Raises:
         Refused: A parameter is unknown, missing, or not of its type.
     """
-    own = {name: value for name, value in form.items() if not COMMON_PARAMETER.fullmatch(name)}
+    action_fields = {
+        name: value for name, value in form.items() if not COMMON_PARAMETER.fullmatch(name)
+    }
     member = model.operations[action].input
     shape = model.shapes[member.shape] if member else Shape("structure")
-    return _structure(model, shape, nested(own), "")
+    return _structure(model, shape, nested(action_fields), "")
 
 
 def _query_name(name: str, member: Member) -> str:
@@ -39,10 +41,12 @@ def _query_name(name: str, member: Member) -> str:
     return member.query_name or location[0].upper() + location[1:]
 
 
-def _structure(model: Model, shape: Shape, given: Mapping[str, Any], prefix: str) -> dict[str, Any]:
+def _structure(
+    model: Model, shape: Shape, fields: Mapping[str, Any], prefix: str
+) -> dict[str, Any]:
     names = {_query_name(name, member): name for name, member in shape.members.items()}
     values = {}
-    for key, raw in given.items():
+    for key, raw in fields.items():
         path = prefix + key[:80]
         if key not in names:
             raise Refused("UnknownParameter", f"The parameter {path} is not recognized")

@@ -1,4 +1,4 @@
-"""EC2's XML responses and errors, written from the shapes of the service model. Pure."""
+"""EC2's XML responses and errors, written from the shapes of the service model."""
 
 from __future__ import annotations
 

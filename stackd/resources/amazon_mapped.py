@@ -61,8 +61,8 @@ async def project_resources(
 async def _referrers(
     context: ResourceContext, type_name: str, name: str, uuid: str
 ) -> list[ResourceRow]:
-    found = await project_resources(context, type_name)
-    return [row for row in found if row["properties"].get(name) == uuid]
+    candidates = await project_resources(context, type_name)
+    return [row for row in candidates if row["properties"].get(name) == uuid]
 
 
 async def _earlier_record(context: ResourceContext, kind: Kind, row: ResourceRow) -> JsonObject:

@@ -130,7 +130,9 @@ class Vpc(Mapped):
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the VPC's ID, CIDR block and default security group."""
-        groups = await security_groups.named(context.cloud, security_groups.DEFAULT, context.id)
+        groups = await security_groups.find_by_name(
+            context.cloud, security_groups.DEFAULT, context.id
+        )
         return {
             "VpcId": context.id,
             "CidrBlock": context.properties["CidrBlock"],

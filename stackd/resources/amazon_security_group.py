@@ -109,21 +109,21 @@ class SecurityGroup(Mapped):
     async def _set_rules(self, context: ResourceContext, group_id: str, direction: str) -> None:
         """Replace the rules of one direction, except those that are separate stack resources."""
         cloud = context.cloud
-        wanted = {
+        desired = {
             await _permission(context, rule, direction): str(rule.get("Description") or "")
             for rule in context.properties[RULE_LISTS[direction]] or ()
         }
-        if direction == "egress" and not wanted:
-            wanted[Permission(direction, ALL, -1, -1, ANYWHERE["IPv4"])] = ""
+        if direction == "egress" and not desired:
+            desired[Permission(direction, ALL, -1, -1, ANYWHERE["IPv4"])] = ""
         rule_types = (f"AWS::EC2::{RULE_LISTS[direction]}", "OS::Neutron::SecurityGroupRule")
         separate = {row["physical_id"] for row in await project_resources(context, *rule_types)}
         for allowed, rules in (await security_groups.rules_by_permission(cloud, group_id)).items():
             for rule in rules if allowed.direction == direction else ():
-                if rule["id"] in separate or wanted.get(allowed) == rule["description"]:
-                    wanted.pop(allowed, None)
+                if rule["id"] in separate or desired.get(allowed) == rule["description"]:
+                    desired.pop(allowed, None)
                 else:
                     await security_groups.delete_rule(cloud, rule["id"])
-        for allowed, description in wanted.items():
+        for allowed, description in desired.items():
             await security_groups.add_rule(cloud, group_id, allowed, description)
 
     async def destroy(self, context: ResourceContext, resource: JsonObject) -> None:

@@ -170,15 +170,17 @@ def create_infrastructure(resources: CloudResources) -> str:
 
 
 def create_load_balancer(resources: CloudResources) -> None:
-    named: dict[str, Any] = {"name": SHORT_PAYLOAD}
-    member = {**named, "address": "10.7.0.99", "protocol_port": 80}
-    pool = {**named, "protocol": "HTTP", "lb_algorithm": "ROUND_ROBIN", "members": [member]}
+    name_field: dict[str, Any] = {"name": SHORT_PAYLOAD}
+    member = {**name_field, "address": "10.7.0.99", "protocol_port": 80}
+    pool = {**name_field, "protocol": "HTTP", "lb_algorithm": "ROUND_ROBIN", "members": [member]}
     rule = {"type": "PATH", "compare_type": "CONTAINS", "value": SHORT_PAYLOAD.replace(" ", "/")}
-    listener = {**named, "protocol": "HTTP", "protocol_port": 80, "default_pool": pool}
+    listener = {**name_field, "protocol": "HTTP", "protocol_port": 80, "default_pool": pool}
     listener["l7policies"] = [{"action": "REJECT", "rules": [rule]}]
     subnet = resources.id_of("subnet", LONG_PAYLOAD)
-    resources.make("balancer", "loadbalancer", vip_subnet_id=subnet, listeners=[listener], **named)
-    secret = {"payload": "AA==", "payload_content_encoding": "base64", **named}
+    resources.make(
+        "balancer", "loadbalancer", vip_subnet_id=subnet, listeners=[listener], **name_field
+    )
+    secret = {"payload": "AA==", "payload_content_encoding": "base64", **name_field}
     secret["payload_content_type"] = "application/octet-stream"
     resources.api_request("POST", "/key-manager/v1/secrets", secret)
 

@@ -277,15 +277,15 @@ def test_listener_keeps_a_copy_of_a_readable_certificate(site: BalancerHarness) 
         "protocol": "TERMINATED_HTTPS",
         "protocol_port": 443,
     }
-    own, foreign = store_certificate(site, "demo"), store_certificate(site, "other")
+    local, foreign = store_certificate(site, "demo"), store_certificate(site, "other")
     for references in ([], [foreign]):
         body = {"listener": {**values, "sni_container_refs": references}}
         assert site.call("POST", "listeners", body).status == 400
     listener = site.change(
-        "POST", "listeners", {"listener": {**values, "default_tls_container_ref": own}}
+        "POST", "listeners", {"listener": {**values, "default_tls_container_ref": local}}
     )
     assert listener["tls_versions"] == ["TLSv1.2", "TLSv1.3"]
-    assert site.call("DELETE", own).status == 204
+    assert site.call("DELETE", local).status == 204
     site.change("PUT", f"listeners/{listener['id']}", {"listener": {"hsts_max_age": 60}})
 
     async def stored_chain() -> str:

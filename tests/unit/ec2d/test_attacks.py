@@ -44,8 +44,11 @@ def test_tagging_preserves_openstack_metadata_and_tags(
 def test_an_omitted_delete_on_termination_deletes_nothing(
     site: OrchestrationHarness, ec2: Any
 ) -> None:
-    kept = {"DeviceName": "/dev/xvda", "Ebs": {"VolumeSize": 1, "DeleteOnTermination": False}}
-    instance = launch(site, ec2, BlockDeviceMappings=[kept])
+    persistent_disk = {
+        "DeviceName": "/dev/xvda",
+        "Ebs": {"VolumeSize": 1, "DeleteOnTermination": False},
+    }
+    instance = launch(site, ec2, BlockDeviceMappings=[persistent_disk])
     ec2.modify_instance_attribute(
         InstanceId=instance, BlockDeviceMappings=[{"DeviceName": "/dev/xvda"}]
     )
@@ -78,8 +81,10 @@ def test_a_new_description_keeps_a_rules_ip_version(site: OrchestrationHarness, 
     ec2.update_security_group_rule_descriptions_ingress(
         GroupId=group, SecurityGroupRuleDescriptions=[change]
     )
-    (found,) = call_service(site, "GET", f"{path}?remote_group_id={group}")["security_group_rules"]
-    assert (found["ethertype"], found["description"]) == ("IPv6", "new")
+    (native_rule,) = call_service(site, "GET", f"{path}?remote_group_id={group}")[
+        "security_group_rules"
+    ]
+    assert (native_rule["ethertype"], native_rule["description"]) == ("IPv6", "new")
 
 
 def test_the_gateway_of_a_shared_router_is_not_changed(
@@ -140,11 +145,11 @@ def test_a_lock_protects_the_settings_in_the_record(site: OrchestrationHarness, 
     instance = launch(site, ec2)
     (server,) = call_service(site, "GET", SERVERS)["servers"]
     call_service(site, "POST", f"{SERVERS}/{server['id']}/action", {"lock": None})
-    one = {"InstanceId": instance}
+    target = {"InstanceId": instance}
     for action, parameters in (
-        (ec2.modify_instance_metadata_options, one | {"HttpTokens": "optional"}),
-        (ec2.modify_instance_attribute, one | {"DisableApiTermination": {"Value": False}}),
-        (ec2.associate_iam_instance_profile, one | {"IamInstanceProfile": {"Name": "web"}}),
+        (ec2.modify_instance_metadata_options, target | {"HttpTokens": "optional"}),
+        (ec2.modify_instance_attribute, target | {"DisableApiTermination": {"Value": False}}),
+        (ec2.associate_iam_instance_profile, target | {"IamInstanceProfile": {"Name": "web"}}),
         (ec2.create_tags, {"Resources": [instance], "Tags": as_tags({"a/b": "c"})}),
     ):
         assert error_code(action, **parameters) == "IncorrectState"

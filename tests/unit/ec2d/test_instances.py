@@ -36,26 +36,26 @@ def filters(values: dict[str, str]) -> list[dict[str, Any]]:
 
 def test_instance_lifecycle(site: OrchestrationHarness, ec2: Any) -> None:
     instance = launch(site, ec2, UserData="first", DisableApiTermination=True)
-    one, listed = {"InstanceId": instance}, {"InstanceIds": [instance]}
+    target, listed = {"InstanceId": instance}, {"InstanceIds": [instance]}
     described = show(ec2, instance)
     assert (described["State"]["Name"], described["InstanceType"]) == ("running", "t3.nano")
     assert (described["ImageId"], described["Tags"]) == (AMI, [])
     assert ec2.describe_instance_status()["InstanceStatuses"][0]["InstanceStatus"]["Status"] == "ok"
-    assert "Output" in ec2.get_console_output(**one)
+    assert "Output" in ec2.get_console_output(**target)
     assert (
         error_code(ec2_client(site, "other").stop_instances, **listed)
         == "InvalidInstanceID.NotFound"
     )
     larger = {"InstanceType": {"Value": "t3.micro"}}
-    assert error_code(ec2.modify_instance_attribute, **one, **larger) == "IncorrectInstanceState"
+    assert error_code(ec2.modify_instance_attribute, **target, **larger) == "IncorrectInstanceState"
 
     assert (
         ec2.stop_instances(**listed)["StoppingInstances"][0]["CurrentState"]["Name"] == "stopping"
     )
     site.run_until_idle()
-    ec2.modify_instance_attribute(**one, **larger)
-    ec2.modify_instance_attribute(**one, UserData={"Value": b"second"})
-    user_data = ec2.describe_instance_attribute(**one, Attribute="userData")["UserData"]["Value"]
+    ec2.modify_instance_attribute(**target, **larger)
+    ec2.modify_instance_attribute(**target, UserData={"Value": b"second"})
+    user_data = ec2.describe_instance_attribute(**target, Attribute="userData")["UserData"]["Value"]
     assert base64.b64decode(user_data) == b"second"
     assert (
         ec2.start_instances(**listed)["StartingInstances"][0]["CurrentState"]["Name"] == "pending"
@@ -70,7 +70,7 @@ def test_instance_lifecycle(site: OrchestrationHarness, ec2: Any) -> None:
     assert error_code(ec2.stop_instances, **listed) == "IncorrectInstanceState"
 
     assert error_code(ec2.terminate_instances, **listed) == "OperationNotPermitted"
-    ec2.modify_instance_attribute(**one, Attribute="disableApiTermination", Value="false")
+    ec2.modify_instance_attribute(**target, Attribute="disableApiTermination", Value="false")
     ec2.terminate_instances(**listed)
     site.run_until_idle()
     assert show(ec2, instance)["State"]["Name"] == "terminated"

@@ -25,10 +25,10 @@ CONFORMANCE_PAGE = Path(__file__).parents[3] / "docs" / "reference" / "conforman
 def error_of(site: OrchestrationHarness, **form: str) -> tuple[str, str]:
     """Send a raw request that must fail, and return the error's code and message."""
     reply = site.call("POST", "/", who="demo", raw=urlencode(form).encode(), prefix="/ec2")
-    found = re.search("<Code>(.*)</Code><Message>(.*)</Message>", reply.raw.decode())
+    match = re.search("<Code>(.*)</Code><Message>(.*)</Message>", reply.raw.decode())
     assert reply.status == 400
-    assert found is not None
-    return found[1], found[2]
+    assert match is not None
+    return match[1], match[2]
 
 
 def test_every_action_is_implemented_or_rejected(site: OrchestrationHarness, ec2: Any) -> None:
@@ -60,7 +60,7 @@ def test_supported_parameters_exist_in_the_model() -> None:
     assert unknown == []
 
 
-def test_requests_parse_to_what_botocore_serialized(ec2: Any) -> None:
+def test_parser_inverts_the_serializer_of_botocore(ec2: Any) -> None:
     parameters = {
         "MinCount": 1,
         "MaxCount": 2,

@@ -25,8 +25,8 @@ def as_tags(tags: dict[str, str]) -> list[dict[str, str]]:
 
 
 def tags_of(ec2: Any, resource_id: str, **filters: str) -> dict[str, str]:
-    named = {"resource-id": resource_id, **filters}
-    response = ec2.describe_tags(Filters=[{"Name": k, "Values": [v]} for k, v in named.items()])
+    criteria = {"resource-id": resource_id, **filters}
+    response = ec2.describe_tags(Filters=[{"Name": k, "Values": [v]} for k, v in criteria.items()])
     return {tag["Key"]: tag["Value"] for tag in response["Tags"]}
 
 
@@ -48,8 +48,8 @@ def test_tags_are_stored_on_the_openstack_resource(site: OrchestrationHarness, e
 
 
 def test_records_of_deleted_resources_are_removed(site: OrchestrationHarness, ec2: Any) -> None:
-    (path, deleted), (_, kept) = create_network(site), create_network(site)
-    ec2.create_tags(Resources=[deleted, kept], Tags=as_tags({"a=b": "c"}))
+    (path, deleted), (_, surviving) = create_network(site), create_network(site)
+    ec2.create_tags(Resources=[deleted, surviving], Tags=as_tags({"a=b": "c"}))
     call_service(site, "DELETE", path)
 
     async def remaining() -> int:
@@ -58,7 +58,7 @@ def test_records_of_deleted_resources_are_removed(site: OrchestrationHarness, ec
             return await rows.count(db, record)
 
     assert site.run(remaining()) == 1
-    assert tags_of(ec2, kept) == {"a=b": "c"}
+    assert tags_of(ec2, surviving) == {"a=b": "c"}
 
 
 def test_failed_action_and_dry_run_change_nothing(site: OrchestrationHarness, ec2: Any) -> None:
@@ -97,6 +97,6 @@ def test_filters_and_pages(site: OrchestrationHarness, ec2: Any) -> None:
     unknown = [{"Name": "colour", "Values": ["red"]}]
     assert error_code(ec2.describe_tags, Filters=unknown) == "InvalidParameterValue"
     assert error_code(ec2.describe_tags, NextToken="AAAA") == "InvalidPaginationToken"
-    own = [{"Name": "resource-id", "Values": [vpc]}]
-    pages = ec2.get_paginator("describe_tags").paginate(Filters=own, MaxResults=2)
+    vpc_filter = [{"Name": "resource-id", "Values": [vpc]}]
+    pages = ec2.get_paginator("describe_tags").paginate(Filters=vpc_filter, MaxResults=2)
     assert ["".join(tag["Key"] for tag in page["Tags"]) for page in pages] == ["ab", "cd", "e"]

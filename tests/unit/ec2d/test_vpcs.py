@@ -63,8 +63,10 @@ def test_vpc_is_deleted_only_after_its_dependents(site: OrchestrationHarness, ec
 def test_private_subnets_and_conflicting_routes(ec2: Any) -> None:
     vpc, subnet, gateway = new_vpc(ec2)
     port = ec2.create_network_interface(SubnetId=subnet)["NetworkInterface"]["NetworkInterfaceId"]
-    held, free = (ec2.allocate_address()["AllocationId"] for _ in range(2))
-    nat = ec2.create_nat_gateway(SubnetId=subnet, AllocationId=held)["NatGateway"]["NatGatewayId"]
+    associated, free = (ec2.allocate_address()["AllocationId"] for _ in range(2))
+    nat = ec2.create_nat_gateway(SubnetId=subnet, AllocationId=associated)["NatGateway"][
+        "NatGatewayId"
+    ]
     private, other = (
         ec2.create_route_table(VpcId=vpc)["RouteTable"]["RouteTableId"] for _ in range(2)
     )
@@ -82,7 +84,7 @@ def test_private_subnets_and_conflicting_routes(ec2: Any) -> None:
     ec2.disassociate_address(AssociationId=association)
     ec2.associate_route_table(**routed)
     assert error_code(ec2.associate_address, **public) == "InvalidParameterCombination"
-    assert error_code(ec2.release_address, AllocationId=held) == "InvalidIPAddress.InUse"
+    assert error_code(ec2.release_address, AllocationId=associated) == "InvalidIPAddress.InUse"
     ec2.delete_nat_gateway(NatGatewayId=nat)
     (table,) = ec2.describe_route_tables(RouteTableIds=[private])["RouteTables"]
     assert [route["State"] for route in table["Routes"]] == ["active", "blackhole"]
@@ -100,11 +102,11 @@ def test_security_group_rules_round_trip(ec2: Any) -> None:
     rules = ec2.authorize_security_group_ingress(**request)["SecurityGroupRules"]
     duplicate = error_code(ec2.authorize_security_group_ingress, **request)
     assert duplicate == "InvalidPermission.Duplicate"
-    (shown,) = ec2.describe_security_groups(GroupIds=[group])["SecurityGroups"]
-    found = [{key: each[key] for key in permissions[0]} for each in shown["IpPermissions"]]
-    assert sorted(found, key=str) == permissions
-    assert shown["VpcId"] == vpc
-    (egress,) = shown["IpPermissionsEgress"]
+    (description,) = ec2.describe_security_groups(GroupIds=[group])["SecurityGroups"]
+    actual = [{key: each[key] for key in permissions[0]} for each in description["IpPermissions"]]
+    assert sorted(actual, key=str) == permissions
+    assert description["VpcId"] == vpc
+    (egress,) = description["IpPermissionsEgress"]
     assert (egress["IpRanges"], egress["Ipv6Ranges"]) == ([{"CidrIp": "0.0.0.0/0"}], [])
 
     rule = rules[0]["SecurityGroupRuleId"]

@@ -95,7 +95,7 @@ def test_only_an_instance_of_the_stack_signals_and_a_replacement_waits_again(
     server = site.resources()["Vm"]["physical_resource_id"]
     assert status_of(site) == "CREATE_IN_PROGRESS"
     assert call_as("0" * 32) == call_as(server, "DeleteStack") == 403
-    assert call_as(server, issuer="a user who chose the session's name") == 403
+    assert call_as(server, issuer="caller-of-assume-role") == 403
     assert call_as(server) == 200
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
 

@@ -35,8 +35,13 @@ def redirect(**config: str) -> list[dict[str, Any]]:
 
 
 def test_redirect_keeps_or_sets_the_path() -> None:
-    kept = l7_action(redirect(Host="a.test", Protocol="HTTPS", Port="443"), None, is_default=True)
-    assert (kept["redirect_prefix"], kept["redirect_http_code"]) == ("https://a.test", 301)
+    same_path = l7_action(
+        redirect(Host="a.test", Protocol="HTTPS", Port="443"), None, is_default=True
+    )
+    assert (same_path["redirect_prefix"], same_path["redirect_http_code"]) == (
+        "https://a.test",
+        301,
+    )
     listener = {"protocol": "HTTP", "protocol_port": 8080}
     fixed = l7_action(redirect(Host="a.test", Path="/new", Query=""), listener, is_default=True)
     assert fixed["redirect_url"] == "http://a.test:8080/new"
