@@ -41,6 +41,7 @@ HEARTBEAT_S = 5.0
 # interface.
 RETRY_S = (0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0)
 OFFLINE_RETRY_S = 0.5
+SHUTDOWN_RETRY_S = 10.0  # Nova's `shutdown_retry_interval`.
 # Minimum intervals between restarts of a guest that keeps crashing.
 RESTART_BACKOFF_S = (0.0, 5.0, 20.0, 60.0, 300.0)
 STABLE_UPTIME_S = 600.0  # A guest that has run this long resets its restart backoff.
@@ -166,9 +167,8 @@ class Agent:
         self._step_tasks: dict[str, asyncio.Task[None]] = {}
         self._faults: dict[str, _Fault] = {}
         self._restarts: dict[str, _Restart] = {}
-        self._shutdown_requested_s: dict[
-            str, float
-        ] = {}  # Time of the shutdown request, by server ID.
+        # The times of the first shutdown request and of the next one, by server ID.
+        self._shutdown_requested_s: dict[str, tuple[float, float]] = {}
         self._last_report: HostReport | None = None
         self._last_report_s = 0.0
         self._observed: dict[str, Observed] = {}
@@ -367,17 +367,27 @@ class Agent:
                 await self._power_actions[verb](server_id)
 
     async def _shut_down(self, server_id: str, stop_s: int) -> None:
-        """Request a shutdown once, and power the guest off after `stop_s` seconds."""
-        loop = asyncio.get_running_loop()
-        if server_id not in self._shutdown_requested_s:
-            self._shutdown_requested_s[server_id] = (
-                loop.time()
-            )  # Start the timer even if the request fails.
+        """Request a shutdown, and power the guest off after `stop_s` seconds.
+
+        The request is repeated, because a guest that is still booting ignores the power button.
+        """
+        loop, times = asyncio.get_running_loop(), self._shutdown_requested_s
+        now_s = loop.time()
+        if server_id not in times:
+            times[server_id] = now_s, now_s + SHUTDOWN_RETRY_S  # Even if the request fails.
             await self._hypervisor.shutdown(server_id)
             # Restart the timer, because the call may have waited a minute for the guest agent.
-            self._shutdown_requested_s[server_id] = loop.time()
-        elif loop.time() - self._shutdown_requested_s[server_id] >= stop_s:
+            # Such a slow call is repeated later, so that it does not delay the power-off.
+            duration_s = loop.time() - now_s
+            times[server_id] = loop.time(), loop.time() + duration_s + SHUTDOWN_RETRY_S
+        elif now_s - times[server_id][0] >= stop_s:
             await self._hypervisor.stop(server_id)
+        elif now_s >= times[server_id][1]:
+            times[server_id] = times[server_id][0], now_s + SHUTDOWN_RETRY_S
+            try:
+                await self._hypervisor.shutdown(server_id)
+            except RingstackError as error:  # libvirt returns an error for an exiting guest.
+                log.info("could not repeat the shutdown request for %s: %s", server_id, error)
         else:
             await asyncio.sleep(min(OBSERVE_EVERY_S, 0.2))
 

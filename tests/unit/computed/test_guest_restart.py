@@ -144,6 +144,18 @@ def test_each_stop_gets_a_new_graceful_shutdown(site: AgentHarness) -> None:
     assert (machine.power, verbs["shutdown"], verbs["stop"]) == (STOPPED, 2, 1)
 
 
+def test_stop_during_boot_is_graceful(site: AgentHarness) -> None:
+    """The guest misses the first press of the power button."""
+    server, machine = boot_with_power(site, RUNNING)
+    site.fake.ignores_shutdown = {server}
+    site.start()
+    site.start_action(server, "os-stop")
+    site.wait(15)
+    site.fake.ignores_shutdown.clear()
+    site.wait(10)
+    assert (machine.power, site.fake.verbs["stop"]) == (STOPPED, 0)
+
+
 def test_agent_keeps_working_on_a_full_disk(site: AgentHarness, tmp_path: Path) -> None:
     """Completed commands are saved once there is space, and none is repeated meanwhile."""
     server, machine = boot_with_power(site, RUNNING)
