@@ -129,6 +129,7 @@ async def describe_image_attribute(request: Ec2Request) -> JsonObject:
         "description": {"Description": {"Value": item["Description"]}},
         "launchPermission": {"LaunchPermissions": [{"Group": "all"}] if item["Public"] else []},
         "blockDeviceMapping": {"BlockDeviceMappings": item["BlockDeviceMappings"]},
+        "productCodes": {"ProductCodes": []},  # Ansible's `ec2_ami` needs the empty list.
     }
     return {"ImageId": item["ImageId"], **attributes.get(request.parameters["Attribute"], {})}
 

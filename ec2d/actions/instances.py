@@ -22,6 +22,7 @@ from ec2d.mapping import (
 from ec2d.mapping.cloud import Cloud
 from ec2d.mapping.ids import EBS_VOLUME, INSTANCE, INTERFACE
 from ec2d.mapping.instances import act, state_member, state_of
+from ec2d.protocol.listing import FilterSource
 
 CONSOLE_BYTES_MAX = 64 * 1024
 USER_DATA_BYTES_MAX = 16 * 1024
@@ -64,7 +65,8 @@ async def _listed(request: Ec2Request) -> list[JsonObject]:
 async def describe_instances(request: Ec2Request) -> JsonObject:
     """List instances, grouped by the request that launched them."""
     items = await instance_view.describe(request, await _listed(request))
-    filters = {**instance_view.FILTERS, "owner-id": lambda _: request.account_number}
+    filters: dict[str, FilterSource] = {**instance_view.FILTERS}
+    filters["owner-id"] = lambda _: request.account_number
     result = request.describe("Reservations", items, "InstanceId", filters)
     return result | {"Reservations": instance_view.reservations(request, result["Reservations"])}
 

@@ -454,7 +454,8 @@ class Volume(Translated):
         """Create the volume, and record its AWS volume type for the EC2 API."""
         resolved, zone = await ec2_ids.resolve(context), context.properties["AvailabilityZone"]
         if zone and await zones.compute_zone(context.cloud, zone) != zone:
-            resolved.properties["AvailabilityZone"] = await zones.volume_zone(context.cloud, zone)
+            native_zone = await zones.volume_zone(context.cloud, zone)
+            resolved.properties = {**resolved.properties, "AvailabilityZone": native_zone}
         volume_id = await super().create(resolved)
         created = await resources.fetch(context.cloud, ids.EBS_VOLUME, volume_id)
         await block_devices.record_type(context.cloud, created, context.properties["VolumeType"])

@@ -176,6 +176,9 @@ def test_image_of_an_instance_with_volumes(site: OrchestrationHarness, ec2: Any)
     site.run_until_idle()
     (described,) = ec2.describe_images(Owners=["self"], Filters=filters({"name": "co*"}))["Images"]
     assert (described["State"], described["RootDeviceName"]) == ("available", "/dev/xvda")
+    assert (
+        ec2.describe_image_attribute(ImageId=image, Attribute="productCodes")["ProductCodes"] == []
+    )
     snapshot = described["BlockDeviceMappings"][1]["Ebs"]["SnapshotId"]
     assert error_code(ec2.delete_snapshot, SnapshotId=snapshot) == "InvalidSnapshot.InUse"
     larger = [{"DeviceName": "/dev/xvda", "Ebs": {"VolumeSize": 2}}]

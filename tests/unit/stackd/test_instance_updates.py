@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.compute_harness import IMAGE
+from tests.support.ec2_client import ec2_client
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     call_service,
@@ -88,6 +89,14 @@ def test_a_volume_is_attached_and_moved_in_place(site: OrchestrationHarness) -> 
         volume = call_service(site, "GET", f"/volume/v3/volumes/{created['data']}")["volume"]
         assert [entry["server_id"] for entry in volume["attachments"]] == [created[owner]]
     assert site.stack("PUT", site.path(), {"template": template("a", "/dev/sdg")}).status == 400
+
+
+def test_aws_zone_names_are_aliases(site: OrchestrationHarness) -> None:
+    region = ec2_client(site).describe_regions()["Regions"][0]["RegionName"]
+    zone = {"AvailabilityZone": f"{region}a"}
+    template = in_vpc(vm=instance(**zone), data=resource("AWS::EC2::Volume", Size=1, **zone))
+    created = completed_ids(site, site.make(template))
+    assert site.show(created["vm"])["OS-EXT-AZ:availability_zone"] == "nova"
 
 
 def test_interfaces_change_in_place(site: OrchestrationHarness) -> None:
