@@ -40,6 +40,7 @@ PARAMETERS = """
     BlockDeviceMappings.DeviceName BlockDeviceMappings.Ebs.DeleteOnTermination
     BlockDeviceMappings.Ebs.SnapshotId BlockDeviceMappings.Ebs.VolumeSize
     BlockDeviceMappings.Ebs.VolumeType BlockDeviceMappings.Ebs.Encrypted=false
+    BlockDeviceMappings.Ebs.Iops BlockDeviceMappings.Ebs.Throughput
     NetworkInterfaces.DeviceIndex NetworkInterfaces.NetworkInterfaceId NetworkInterfaces.SubnetId
     NetworkInterfaces.PrivateIpAddress NetworkInterfaces.Groups NetworkInterfaces.Description
     NetworkInterfaces.AssociatePublicIpAddress NetworkInterfaces.DeleteOnTermination
@@ -147,6 +148,8 @@ async def _server_fields(
     mappings = parameters.get("BlockDeviceMappings", ())
     if any(not mapping.get("DeviceName") or "Ebs" not in mapping for mapping in mappings):
         raise Refused("InvalidBlockDeviceMapping", "Each mapping needs DeviceName and Ebs.")
+    for mapping in mappings:
+        block_devices.check_performance(mapping["Ebs"], mapping["Ebs"].get("VolumeType"))
     if disks := await block_devices.nova_mappings(cloud, image, flavor, mappings):
         fields["block_device_mapping_v2"] = disks
     return fields

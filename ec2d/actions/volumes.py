@@ -44,6 +44,10 @@ SNAPSHOT_FILTERS = {
     "encrypted": "Encrypted",
     "storage-tier": "StorageTier",
 }
+SNAPSHOT_ATTRIBUTES = {
+    "createVolumePermission": "CreateVolumePermissions",
+    "productCodes": "ProductCodes",
+}
 MODIFICATION_FILTERS = {"volume-id": "VolumeId", "modification-state": "ModificationState"}
 
 
@@ -77,6 +81,7 @@ def _volume(volume: JsonObject, record: JsonObject, attachments: list[JsonObject
         "State": _state_of(volume, attachments),
         "CreateTime": volume["created_at"],
         "VolumeType": _type_of(volume, record),
+        **(block_devices.GP3_DEFAULTS if _type_of(volume, record) == "gp3" else {}),
         "Encrypted": volume["encrypted"],
         "MultiAttachEnabled": volume["multiattach"],
         "Attachments": attachments,
@@ -101,6 +106,7 @@ async def _attachments(cloud: Cloud, volumes: list[JsonObject]) -> dict[str, lis
 async def create_volume(request: Ec2Request) -> JsonObject:
     """Create an empty volume, or a copy of a snapshot."""
     cloud, parameters = request.cloud, request.parameters
+    block_devices.check_performance(parameters, parameters.get("VolumeType"))
     zone = parameters.get("AvailabilityZoneId") or request.required("AvailabilityZone")
     fields: JsonObject = {"availability_zone": await zones.volume_zone(cloud, zone)}
     fields |= block_devices.native_type(parameters.get("VolumeType"))
@@ -190,6 +196,7 @@ async def modify_volume(request: Ec2Request) -> JsonObject:
     old_type = _type_of(volume, await records.get(cloud, EBS_VOLUME, volume["id"]))
     size = request.parameters.get("Size", volume["size"])
     new_type = request.parameters.get("VolumeType") or old_type
+    block_devices.check_performance(request.parameters, new_type)
     if size < volume["size"]:
         raise Refused("InvalidParameterValue", "New size cannot be smaller than existing size")
     if new_type != old_type:
@@ -292,6 +299,13 @@ async def describe_snapshots(request: Ec2Request) -> JsonObject:
     return request.describe("Snapshots", items, "SnapshotId", SNAPSHOT_FILTERS)
 
 
+async def describe_snapshot_attribute(request: Ec2Request) -> JsonObject:
+    """Return one attribute of a snapshot. Both attributes are always empty."""
+    snapshot = await request.fetch(SNAPSHOT, "SnapshotId")
+    member = SNAPSHOT_ATTRIBUTES[request.required("Attribute")]
+    return {"SnapshotId": SNAPSHOT.ec2_id(snapshot["id"]), member: []}
+
+
 async def delete_snapshot(request: Ec2Request) -> None:
     """Start deleting a snapshot that no image uses."""
     cloud, snapshot = request.cloud, await request.fetch(SNAPSHOT, "SnapshotId")
@@ -308,18 +322,20 @@ ACTIONS = {
     "CreateVolume": Action(
         create_volume,
         """AvailabilityZone AvailabilityZoneId Size SnapshotId VolumeType Encrypted
-        MultiAttachEnabled TagSpecifications""",
+        MultiAttachEnabled TagSpecifications Iops Throughput""",
     ),
     "DescribeVolumes": Action(describe_volumes, f"VolumeIds {LISTING}"),
     "AttachVolume": Action(attach_volume, "VolumeId InstanceId Device"),
     "DetachVolume": Action(detach_volume, "VolumeId InstanceId Device Force=false"),
-    # Terraform sends `Iops=0` with every change to a type that can have provisioned IOPS.
-    "ModifyVolume": Action(modify_volume, "VolumeId Size VolumeType Iops=0"),
+    "ModifyVolume": Action(modify_volume, "VolumeId Size VolumeType Iops Throughput"),
     "DescribeVolumesModifications": Action(describe_volumes_modifications, f"VolumeIds {LISTING}"),
     "DeleteVolume": Action(delete_volume, "VolumeId"),
     "CreateSnapshot": Action(create_snapshot, "VolumeId Description TagSpecifications"),
     "DescribeSnapshots": Action(
         describe_snapshots, f"SnapshotIds OwnerIds RestorableByUserIds {LISTING}"
+    ),
+    "DescribeSnapshotAttribute": Action(
+        describe_snapshot_attribute, f"SnapshotId Attribute={'|'.join(SNAPSHOT_ATTRIBUTES)}"
     ),
     "DeleteSnapshot": Action(delete_snapshot, "SnapshotId"),
 }

@@ -24,12 +24,25 @@ DEVICE_NAME = re.compile(r"(/dev/)?[a-z]{1,8}[a-z0-9]{0,8}")
 TAG_PREFIX = "ec2="
 # AWS volume types that map to the default volume type.
 DEFAULT_VOLUME_TYPES = frozenset({"gp2", "gp3", "io1", "io2", "sc1", "st1", "standard"})
+# AWS's defaults for gp3. Clients such as Ansible send them, which equals omitting them.
+GP3_DEFAULTS = {"Iops": 3000, "Throughput": 125}
 
 
 def native_type(volume_type: str | None) -> dict[str, str]:
     """Return the `volume_type` field for an EC2 volume type, which is empty for the default."""
     is_default = not volume_type or volume_type in DEFAULT_VOLUME_TYPES
     return {} if is_default else {"volume_type": str(volume_type)}
+
+
+def check_performance(values: Mapping[str, Any], volume_type: str | None) -> None:
+    """Raise Refused if `Iops` or `Throughput` is not the volume type's default.
+
+    0 counts as omitted, because Terraform sends it with a change of the type.
+    """
+    for name, default in GP3_DEFAULTS.items():
+        if values.get(name) and (volume_type, values[name]) != ("gp3", default):
+            text = f"The parameter {name} supports only {default}, with the volume type gp3."
+            raise Refused("UnsupportedOperation", text)
 
 
 def device_tag(device: str | None) -> dict[str, str]:

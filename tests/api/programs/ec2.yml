@@ -38,6 +38,7 @@
             name: ansible
             instance: "{{ launched.instance_ids[0] }}"
             volume_size: 1
+            volume_type: gp3
             device_name: /dev/sdf
             delete_on_termination: true
         - amazon.aws.ec2_eip: {device_id: "{{ launched.instance_ids[0] }}", in_vpc: true}

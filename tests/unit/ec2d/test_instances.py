@@ -139,7 +139,9 @@ def test_failed_launch_creates_nothing(site: OrchestrationHarness, ec2: Any) -> 
 
 def test_volumes_keep_their_device_names(site: OrchestrationHarness, ec2: Any) -> None:
     instance = launch(site, ec2)
-    volume = ec2.create_volume(Size=1, AvailabilityZone="nova", VolumeType="gp3")["VolumeId"]
+    created = ec2.create_volume(Size=1, AvailabilityZone="nova", VolumeType="gp3", Iops=3000)
+    assert (created["Iops"], created["Throughput"]) == (3000, 125)
+    volume = created["VolumeId"]
     site.run_until_idle()
     attachment = {"VolumeId": volume, "InstanceId": instance, "Device": "/dev/sdf"}
     assert ec2.attach_volume(**attachment)["State"] == "attaching"
@@ -161,6 +163,10 @@ def test_volumes_keep_their_device_names(site: OrchestrationHarness, ec2: Any) -
     assert ec2.detach_volume(VolumeId=volume)["State"] == "detaching"
     site.run_until_idle()
     assert ec2.describe_snapshots()["Snapshots"][0]["State"] == "completed"
+    shared = ec2.describe_snapshot_attribute(
+        SnapshotId=snapshot, Attribute="createVolumePermission"
+    )
+    assert shared["CreateVolumePermissions"] == []
     assert error_code(ec2.delete_volume, VolumeId=volume) == "VolumeInUse"
     ec2.delete_snapshot(SnapshotId=snapshot)
     ec2.delete_volume(VolumeId=volume)
