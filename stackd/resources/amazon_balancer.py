@@ -19,7 +19,7 @@ from ec2d.mapping.vpcs import external_network
 from stackd.db.stacks import CHECK
 from stackd.resources import target_groups
 from stackd.resources.amazon import TAGS, find_stack_resource, name_and_tags
-from stackd.resources.amazon_mapped import fetch
+from stackd.resources.amazon_mapped import fetch, peers
 from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -433,6 +433,9 @@ class ListenerCertificate(ResourceType):
         listener = await _listener(context, context.properties["ListenerArn"])
         references = set(listener["sni_container_refs"] or ())
         references -= {entry["CertificateArn"] for entry in removed}
+        for row in await peers(context):
+            if row["properties"]["ListenerArn"] == context.properties["ListenerArn"]:
+                added = [*added, *row["properties"]["Certificates"]]
         references |= {entry["CertificateArn"] for entry in added}
         fields = {"sni_container_refs": sorted(references)}
         await put_changes(context, LISTENERS, "listener", listener, fields)

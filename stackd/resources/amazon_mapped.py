@@ -58,6 +58,19 @@ async def project_resources(
         return await rows.fetch_all(db, statement)
 
 
+async def peers(context: ResourceContext) -> list[ResourceRow]:
+    """Return the project's other resources of the same type, except those being deleted.
+
+    A renamed or replaced resource is deleted after its successor is created. It must not remove a
+    setting that both of them define.
+    """
+    return [
+        row
+        for row in await project_resources(context, context.row["resolved_type"])
+        if row["id"] != context.row["id"] and row["action"] != stacks.DELETE
+    ]
+
+
 async def _referrers(
     context: ResourceContext, type_name: str, name: str, uuid: str
 ) -> list[ResourceRow]:

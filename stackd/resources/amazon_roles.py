@@ -12,10 +12,10 @@ from typing import Any, ClassVar
 from authd.accounts.policies import BUILT_IN
 from core.errors import NotFound, Refused
 from ec2d.mapping import instance_settings
-from stackd.db.stacks import CREATE, DELETE, FAILED
+from stackd.db.stacks import CREATE, FAILED
 from stackd.fault import TemplateFault
 from stackd.resources.amazon import TAGS, tags_of, with_account_number
-from stackd.resources.amazon_mapped import project_resources
+from stackd.resources.amazon_mapped import peers
 from stackd.resources.amazon_user import IamResource, call_iam, generated_iam_name
 from stackd.resources.base import (
     IN_PLACE,
@@ -28,7 +28,6 @@ from stackd.resources.base import (
 )
 from stackd.tables.resource import ResourceRow
 
-BUCKET_POLICY = "AWS::S3::BucketPolicy"
 AWS_MANAGED = "arn:aws:iam::aws:policy/"
 DOCUMENT = Property(required=True, change=IN_PLACE)  # A map becomes JSON text.
 PATH = Property(default="/", change=REPLACE)
@@ -239,9 +238,16 @@ class Policy(IamResource):
         await self.create(context)
 
     async def remove(self, context: ResourceContext) -> None:
+        """Delete the policy from its roles, or apply the stack's other policy with its name."""
         stored = context.row["properties"]
+        # Only this stack's resources count, because a member can adopt one into another stack.
+        others = [row for row in await peers(context) if row["stack_id"] == context.stack["id"]]
+        name = stored["PolicyName"]
         for role in stored["Roles"]:
-            await _undo(context, "DeleteRolePolicy", RoleName=role, PolicyName=stored["PolicyName"])
+            await _undo(context, "DeleteRolePolicy", RoleName=role, PolicyName=name)
+            for other in (row["properties"] for row in others):
+                if other["PolicyName"] == name and role in other["Roles"]:
+                    await _put_policy(context, role, other)
 
     async def live_properties(self, context: ResourceContext) -> dict[str, Any]:
         """Verify that each role has the policy."""
@@ -263,10 +269,8 @@ class BucketPolicy(ResourceType):
         """Return the project's other policy resources for the same bucket."""
         return [
             row
-            for row in await project_resources(context, BUCKET_POLICY)
-            if row["id"] != context.row["id"]
-            and row["properties"]["Bucket"] == context.properties["Bucket"]
-            and _is_applied(row)
+            for row in await peers(context)
+            if row["properties"]["Bucket"] == context.properties["Bucket"] and _is_applied(row)
         ]
 
     async def prepare_create(self, context: ResourceContext) -> None:
@@ -300,9 +304,7 @@ class BucketPolicy(ResourceType):
 
     async def is_deleted(self, context: ResourceContext) -> bool:
         """Delete the policy, unless it was never set or now belongs to a replacement."""
-        if context.data.get("is_applied") and all(
-            row["action"] == DELETE for row in await self._other_owners(context)
-        ):
+        if context.data.get("is_applied") and not await self._other_owners(context):
             bucket = context.properties["Bucket"]
             with contextlib.suppress(NotFound):
                 await context.service.containers.configure(context.stack, bucket, "policy", "")
@@ -318,5 +320,5 @@ RESOURCE_TYPES: dict[str, ResourceType] = {
     "AWS::IAM::InstanceProfile": InstanceProfile(),
     "AWS::IAM::Policy": Policy(),
     "AWS::IAM::Role": Role(),
-    BUCKET_POLICY: BucketPolicy(),
+    "AWS::S3::BucketPolicy": BucketPolicy(),
 }

@@ -39,8 +39,10 @@ REQUIRED_TYPES = {
 }
 CERTIFICATES = {name: self_signed(f"{name}.test") for name in ("Certificate", "AdminCertificate")}
 AVAILABLE = {"Name": "state", "Values": ["available"]}  # A deleted NAT gateway stays listed.
-# A launch template version, both policies, a rule, a health check, the alarm.
+# A launch template version, both policies, a rule, a health check, the alarm, and a
+# logical ID.
 EDITS = {
+    "  Sni:": "  RenamedSni:",
     "Period: 300\n      EvaluationPeriods: 2": "Period: 60\n      EvaluationPeriods: 1",
     "hostname > /run/www/index.html": "echo second > /run/www/index.html",
     '"s3:ListBucket"': '"s3:GetBucketLocation"',
@@ -137,6 +139,13 @@ class WebService:
         command = ("curl", "-fsm", "5", self.output("Url") + path)
         return self.cloud.run(*command, check=False).stdout.strip()
 
+    def check_certificates(self) -> None:
+        address = self.output("Url").split("/")[2]
+        for name, certificate in CERTIFICATES.items():
+            (trusted := self.cloud.data.parent / "trusted.pem").write_text(certificate.chain)
+            options = "--cacert", str(trusted), "--resolve", f"{name}.test:443:{address}"
+            assert self.cloud.run("curl", "-fsSm", "30", *options, f"https://{name}.test/").stdout
+
     def client(self, service: str, key: Any) -> Any:
         """Return a client that signs with a temporary key from IMDS or STS."""
         env, token = self.cloud.env, key.get("Token") or key["SessionToken"]
@@ -177,11 +186,7 @@ def create(web: WebService) -> None:
     wait_until(web.relay_signals, 2 * GUEST_TIMEOUT_S)
     web.wait_for("CREATE_COMPLETE")
     wait_until(lambda: web.fetch("admin/") == "admin" and web.fetch("") != "", GUEST_TIMEOUT_S)
-    address = web.output("Url").split("/")[2]
-    for name, certificate in CERTIFICATES.items():
-        (trusted := web.cloud.data.parent / "trusted.pem").write_text(certificate.chain)
-        options = "--cacert", str(trusted), "--resolve", f"{name}.test:443:{address}"
-        assert web.cloud.run("curl", "-fsSm", "30", *options, f"https://{name}.test/").stdout
+    web.check_certificates()
     asset = {"Bucket": web.output("Bucket"), "Key": "logo"}
     web.s3.put_object(**asset, Body=b"logo")
     as_guest = web.client("s3", web.keys["Admin"])
@@ -204,7 +209,7 @@ def update(web: WebService) -> None:
     template, admin_id = edited_template(), physical_ids["Admin"]
     broken = (
         "  Broken:\n    Type: AWS::EC2::Subnet\n"
-        "    DependsOn: [AdminRule, AssetsPolicy, HighCpu, Admin]\n"
+        "    DependsOn: [AdminRule, AssetsPolicy, HighCpu, RenamedSni]\n"
         "    Properties: {VpcId: !Ref Vpc, CidrBlock: 10.99.0.0/24}\nOutputs:"
     )
     web.submit("update_stack", template.replace("Outputs:", broken), Team="operations")
@@ -212,10 +217,14 @@ def update(web: WebService) -> None:
     assert web.inventory()["templates"] == before["templates"]
     assert web.api.compute.get_server(admin_id).metadata["team"] == "web"
     assert web.fetch("index.html") == page != ""
+    web.check_certificates()
 
     web.submit("update_stack", template, Team="operations", CpuThreshold="900")
     web.wait_for("UPDATE_COMPLETE")
-    assert (web.physical_ids(), web.inventory()["servers"]) == (physical_ids, before["servers"])
+    del physical_ids["Sni"]
+    assert web.physical_ids().items() > physical_ids.items()
+    assert web.inventory()["servers"] == before["servers"]
+    web.check_certificates()
     assert web.api.compute.get_server(admin_id).metadata["team"] == "operations"
     assert "> bool 900" in web.alarms()[0]["prometheus_rule"]["query"]
     assert (web.fetch("admin/"), web.fetch(""), web.fetch("index.html")) == ("admin", page, "")

@@ -216,6 +216,10 @@ def test_only_an_administrators_stack_gives_a_role_to_an_instance(
     assert len(guest.key(credentials).policies[0]) == 2
     assert site.change(template(), who=ADMIN)["stack_status"] == "UPDATE_COMPLETE"
     assert len(guest.key(credentials).policies[0]) == 1
+    renamed = template()
+    renamed["resources"]["renamed"] = renamed["resources"].pop("policy")
+    assert site.change(renamed, who=ADMIN)["stack_status"] == "UPDATE_COMPLETE"
+    assert len(guest.key(credentials).policies[0]) == 1
     by_member = site.make(template_of(server=instance("web")), "two")
     assert "iam:PassRole" in by_member["stack_status_reason"]
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
