@@ -91,7 +91,7 @@ async def set_tags(cloud: Cloud, kind: Kind, resource: JsonObject, tags: Mapping
     stored = _stored_on(kind, resource)
     current = tags_of(kind, resource, await records.get(cloud, kind, uuid))
     _check(tags, current)
-    # OpenStack clients can store entries that `_is_storable` rejects. An unchanged entry stays as it is.
+    # OpenStack clients can store entries that `_is_storable` rejects. Unchanged ones are preserved.
     preserved = {key: value for key, value in stored.items() if tags.get(key) == current[key]}
     remaining, placeholder = dict(tags), None
     if kind in NAMED_BY_TAG:

@@ -1,7 +1,7 @@
 """`AWS::IAM::*` types: S3 users and their access keys, for administrators only.
 
-A template cannot give a user policies. Every user who can read a stack can also read its access
-keys, and would gain the permissions that a policy grants.
+A template cannot give a user policies. Every reader of a stack can also read its access keys,
+and would gain the permissions that a policy grants.
 """
 
 from __future__ import annotations
