@@ -39,6 +39,7 @@ UNAUDITED = {
     *("/metric/v1/aggregates", "/metric/v1/aggregation/metric", "/metric/v1/search/metric"),
     *("/metric/v1/aggregation/resource/{}/metric/{}", "/metric/v1/search/resource/{}"),
     *("/metric/v1/batch/metrics/measures", "/metric/v1/batch/resources/metrics/measures"),
+    "/compute/metadata/{}/latest/api/token",
     "/metric/v1/metric/{}/measures",
     "/metric/v1/resource/{}/{}/metric/{}/measures",
     *(f"/prometheus/api/v1/{name}" for name in ("query", "query_range", "series", "labels")),
@@ -165,6 +166,7 @@ def test_every_changing_cloudformation_action_leaves_an_event(site: Site) -> Non
             "stacks:update",
             "stacks:delete",
             "actions:action",
+            "resource:signal",
         }
         assert changes == (QUERY_READ.match(action) is None)
         assert summary(site.events(), "action") == ([(action,)] if changes else [])

@@ -41,6 +41,17 @@ def test_every_action_is_implemented_or_rejected(site: OrchestrationHarness, ec2
     assert error_of(site)[0] == "MissingAction"
 
 
+def test_every_action_needs_a_role(site: OrchestrationHarness) -> None:
+    def status_of(who: str | None, action: str) -> int:
+        raw = urlencode({"Action": action, "Unsupported": "x"}).encode()
+        return site.call("POST", "/", who=who, raw=raw, prefix="/ec2").status
+
+    for action in ACTIONS:
+        only_reads = action.startswith(("Describe", "Get"))
+        statuses = [status_of(who, action) for who in (None, "demo:reader", "demo")]
+        assert statuses == [401, 400 if only_reads else 403, 400], action
+
+
 def test_the_conformance_page_names_every_implemented_action() -> None:
     assert set(ACTIONS) - set(re.findall(r"\w+", CONFORMANCE_PAGE.read_text())) == set()
 
