@@ -176,7 +176,7 @@ def _frontend(listener: Listener, backends: Mapping[str, str]) -> Iterator[str]:
         yield from _policies([policy for policy in listener.policies if policy.rules], backends)
     elif listener.policies:
         raise ValueError(f"a {listener.protocol} listener cannot have L7 policies")
-    if listener.default_pool_id in backends:
+    if listener.default_pool_id and listener.default_pool_id in backends:
         yield f"default_backend {backends[listener.default_pool_id]}"
 
 
@@ -216,8 +216,8 @@ def _policies(policies: list[Policy], backends: Mapping[str, str]) -> Iterator[s
                 yield f"{redirect} location {_log_format(policy.redirect_url)} {condition}"
             case "REDIRECT_PREFIX":
                 yield f"{redirect} prefix {_log_format(policy.redirect_prefix)} {condition}"
-            case "REDIRECT_TO_POOL" if policy.redirect_pool_id in backends:
-                routes.append(f"use_backend {backends[policy.redirect_pool_id]} {condition}")
+            case "REDIRECT_TO_POOL" if backend := backends.get(policy.redirect_pool_id or ""):
+                routes.append(f"use_backend {backend} {condition}")
             case "REDIRECT_TO_POOL":  # The pool is disabled.
                 yield f"http-request deny deny_status 503 {condition}"
             case _:

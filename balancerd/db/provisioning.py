@@ -96,7 +96,8 @@ async def finish_change(
         in_tree, status = table.c.loadbalancer_id == balancer["id"], table.c.provisioning_status
         await rows.delete(db, table, in_tree, status == PENDING_DELETE)
         await rows.update_where(db, table, changes, in_tree, status != ACTIVE)
-    await rows.update(db, loadbalancer, balancer["id"], {**changes, "fault": fault})
+    changes["fault"] = fault
+    await rows.update(db, loadbalancer, balancer["id"], changes)
     if not fault:
         await operating.refresh(db, balancer["id"])
 

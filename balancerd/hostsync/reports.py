@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 
 from balancerd.contract import HostReport, Status
@@ -32,7 +34,7 @@ async def _record_status(
 ) -> None:
     for row in await rows.filter_by(db, listener, loadbalancer_id=balancer["id"]):
         if counters := status.counters.get(row["id"]):
-            reported = msgspec.structs.asdict(counters)
+            reported: Any = msgspec.structs.asdict(counters)
             if not reported.items() <= row.items():
                 await rows.update(db, listener, row["id"], reported)
     has_new_health = False
