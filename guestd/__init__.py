@@ -1,0 +1,1 @@
+"""Managed guests: servers that run an engine for another service, with their agent."""

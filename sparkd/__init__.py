@@ -1,0 +1,1 @@
+"""The data processing service, which implements the EMR Serverless API with Apache Spark."""
