@@ -267,12 +267,14 @@ class Volumes(Protocol):
         *,
         size: int | None = None,
         policy: str | None = None,
+        retention_s: int = 0,
         of: str = "",
     ) -> VolumeInfo:
         """Create a volume from a snapshot of another, which may belong to service `of`.
 
         Both volumes may be changed or deleted independently afterwards. New data uses `policy`,
-        which defaults to the source's.
+        which defaults to the source's. With `retention_s`, the clone has a history that starts at
+        its creation.
         """
         ...
 

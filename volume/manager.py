@@ -12,6 +12,8 @@ from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from core.env import Env
 from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, Refused, UnknownOutcome
 from store.contract import Store
@@ -175,6 +177,7 @@ class StoreVolumes:
         *,
         size: int | None = None,
         policy: str | None = None,
+        retention_s: int = 0,
         of: str = "",
     ) -> VolumeInfo:
         check_id(volume_id)
@@ -184,7 +187,9 @@ class StoreVolumes:
         state = await self._load_existing(volume_id)
         if state is None:
             source = (await self._load(source_id, of)).state
-            state = await self._create_clone(volume_id, source, snapshot_id, size, policy)
+            state = await self._create_clone(
+                volume_id, source, snapshot_id, size, policy, retention_s=retention_s
+            )
         origin = state.origin
         same = origin is not None and (origin.volume, origin.snapshot) == (source_id, snapshot_id)
         if not same or size not in {None, state.first_size}:
@@ -198,6 +203,8 @@ class StoreVolumes:
         snapshot_id: str,
         size: int | None,
         policy: str | None,
+        *,
+        retention_s: int,
     ) -> VolumeState:
         """Pin the source's snapshot position, then start the clone's log after it."""
         source_id = source.id
@@ -229,11 +236,13 @@ class StoreVolumes:
             now_us,
             name,
             (*BranchTable(source.rows).until(pin.position), first_row),
-            (pin.checkpoint,),
+            # The source's clock may be ahead, but this checkpoint starts the clone's history.
+            (replace(pin.checkpoint, time_us=min(pin.checkpoint.time_us, now_us)),),
             position=pin.position,
             origin=Origin(source_id, snapshot_id, pin.position),
             parent=source_id,
             horizon=pin.position,
+            retention_s=retention_s,
             key_id=source.key_id,
             service=self._service,
         )
@@ -494,7 +503,8 @@ class StoreVolumes:
         existing = state.pin(kind, pin_id)
         if existing is not None:
             return existing
-        begin_us = self._env.wall_us() - state.retention_s * 1_000_000
+        # Before its creation, a clone's log is its source's, which retains only the cloned state.
+        begin_us = max(state.created_us, self._env.wall_us() - state.retention_s * 1_000_000)
         earlier = list(
             takewhile(lambda checkpoint: checkpoint.time_us <= time_us, state.checkpoints)
         )
@@ -512,7 +522,7 @@ class StoreVolumes:
         )
         recovered = await self._context.recovery.recover(state, earlier[-1], until, time_us=time_us)
         progress = recovered.progress
-        size = progress.size or state.size
+        size = max(progress.size or state.size, state.first_size)
         pin = Pin(kind, pin_id, progress.position, size, time_us, earlier[-1], expires_us)
         await self._context.states.change(volume_id, lambda state: with_pin(state, pin))
         return pin

@@ -359,6 +359,7 @@ class MemoryVolumes:
         *,
         size: int | None = None,
         policy: str | None = None,
+        retention_s: int = 0,
         of: str = "",
     ) -> VolumeInfo:
         check_id(volume_id)
@@ -385,7 +386,7 @@ class MemoryVolumes:
             self._clock(),
             policy=policy or source.policy,
             encrypted=source.encrypted,
-            retention_s=0,
+            retention_s=retention_s,
             origin=(source_id, snapshot_id),
         )
         volume.service = self._service
@@ -466,7 +467,7 @@ class MemoryVolumes:
 
     def _image_at(self, volume: MemoryVolume, time_us: int) -> Image:
         """Return a volume's image at `time_us`, or raise Refused("OutOfRange")."""
-        if time_us < self._clock() - volume.retention_s * 1_000_000:
+        if time_us < max(volume.created_us, self._clock() - volume.retention_s * 1_000_000):
             raise Refused("OutOfRange", "the requested time is outside the retention window")
         return next((past for at, past in volume.past if at > time_us), volume.image).copy()
 

@@ -221,7 +221,9 @@ class Recovery:
                     if until is not None or table.end_of(first) is not None:
                         raise Corrupt("LogGap", f"the log of {state.id} has a gap after {first}")
                     return table
-                if end.time_us is not None and entry.time_us > end.time_us:
+                # A clone includes all entries up to its origin, whichever clock dated them.
+                is_inherited = state.origin is not None and entry.sequence <= state.origin.position
+                if end.time_us is not None and entry.time_us > end.time_us and not is_inherited:
                     return table
                 progress.apply(entry)
                 fresh.append(entry)

@@ -78,6 +78,7 @@ async def create_from_pin(
             snapshot_id,
             size=row["size"] * GIB,
             policy=volume_types.policy_of(type_row) if type_row else None,
+            retention_s=volume_types.retention_s(type_row) if type_row else 0,
             of=of,
         )
         return

@@ -225,6 +225,8 @@ async def point_in_time_parameters(
         raise bad_request(
             f"The history of volume {source['id']} covers only the last {window_s} seconds."
         )
+    if time_us < source["created_us"]:
+        raise bad_request(f"Volume {source['id']} did not exist at that time.")
     if time_us < source["owned_us"]:
         raise bad_request(f"Volume {source['id']} belonged to another project at that time.")
     return {"time_us": time_us}

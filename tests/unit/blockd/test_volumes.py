@@ -60,6 +60,13 @@ def test_point_in_time_clone(site: BlockStorageHarness) -> None:
     old = site.make("volume", source_volid=first["id"], metadata={"ringstack:at": then})
     assert site.read(old["id"], 0, 6) == b"before"
     assert old["metadata"] == {"ringstack:at": then}
+    cloned_at = format_naive(site.env.wall_us())
+    site.env.advance(60)
+    site.write(old["id"], 0, b"branch" * 1000)
+    older = site.make("volume", source_volid=old["id"], metadata={"ringstack:at": cloned_at})
+    assert site.read(older["id"], 0, 6) == b"before"
+    too_early = {"source_volid": old["id"], "metadata": {"ringstack:at": then}}
+    assert site.call("POST", "/volumes", {"volume": too_early}).status == 400
     site.env.advance(3600)
     for at in (then, "yesterday", format_naive(site.env.wall_us() + 60_000_000)):
         attributes = {"source_volid": first["id"], "metadata": {"ringstack:at": at}}
