@@ -21,6 +21,7 @@ from core.real import is_empty, write_durably
 from core.settings.backup import BackupSettings
 from core.settings.block_storage import BlockStorageSettings
 from core.settings.compute import ComputeSettings
+from core.settings.databases import DatabasesSettings
 from core.settings.identity import IdentitySettings
 from core.settings.image import ImageSettings
 from core.settings.log import LogSettings
@@ -115,6 +116,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     block_storage: BlockStorageSettings = BlockStorageSettings()
     compute: ComputeSettings = ComputeSettings()
     network: NetworkSettings = NetworkSettings()
+    databases: DatabasesSettings = DatabasesSettings()
     queue: QueueSettings = QueueSettings()
     smtp: SmtpSettings = SmtpSettings()
     has_settings_file: bool = False

@@ -21,6 +21,7 @@ DAEMONS_BY_FIELD = {
     "image": ("apid",),
     "block_storage": ("apid",),
     "compute": ("apid",),
+    "databases": ("apid",),
     "queue": ("apid", "queued"),
     "smtp": ("apid",),
 }

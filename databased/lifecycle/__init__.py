@@ -1,0 +1,1 @@
+"""The operations on instances and backups, and the reconciler that completes them."""
