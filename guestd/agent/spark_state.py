@@ -58,7 +58,7 @@ class SparkDesired(TypedDict):
 
 
 class Output(TypedDict):
-    """The end of an output stream. `offset` is the number of characters that precede `text`."""
+    """The end of an output stream, whose size is `offset + len(text.encode())` bytes."""
 
     offset: int
     text: str
