@@ -89,6 +89,13 @@ SERVICES = (
         follows=True,
     ),
     ServiceEntry(
+        "managed-guests",
+        "guestd",
+        requires=("compute-api",),
+        version_table="guest_version",
+        follows=True,
+    ),
+    ServiceEntry(
         "orchestration", "stackd", requires=("compute-api",), version_table="stack_version"
     ),
     ServiceEntry(

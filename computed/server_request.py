@@ -64,6 +64,8 @@ class ServerRequest(msgspec.Struct, frozen=True):
     config_drive: bool = False
     files: Mapping[str, str] = {}  # Base64 contents by path.
     admin_password: str = ""  # Stored on the config drive. Random by default.
+    # The text of `ringstack/guest.json`, which only the config drive has. It is stored encrypted.
+    guest_file: str = ""
     access_ipv4: str | None = None
     access_ipv6: str | None = None
     disk_config: Literal["AUTO", "MANUAL"] = "MANUAL"

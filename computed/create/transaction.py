@@ -197,7 +197,9 @@ async def create(
     await QUOTA.check(db, identity.project_id, requested, identity.user_id)
     reservation_id = "r-" + service.env.random_bytes(4).hex()
     number = await hosts.next_number(db, servers.TABLE)
-    password = request.admin_password or create_request.generate_password(service)
+    secrets = {"admin_pass": request.admin_password or create_request.generate_password(service)}
+    if request.guest_file:
+        secrets["guest_file"] = request.guest_file
     created = []
     for index in range(count):
         name = request.name if count == 1 else f"{request.name}-{index + 1}"
@@ -209,7 +211,7 @@ async def create(
             "group_id": group["id"] if group else None,
         }
         created.append(await _insert_server(db, service, context, row, resolved))
-        await drive_secrets.store(db, service, row, admin_pass=password)
+        await drive_secrets.store(db, service, row, **secrets)
     return created
 
 

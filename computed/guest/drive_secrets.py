@@ -21,8 +21,8 @@ log = logging.getLogger("ringstack.compute")
 async def store(db: Connection, service: Service, server: ServerRow, **passwords: str) -> None:
     """Encrypt and store passwords and a new random seed for a server's config drive.
 
-    `passwords` holds `admin_pass` or `rescue_pass`. Nothing is stored for a server without a config
-    drive because, as in Nova, the HTTP metadata service does not serve these passwords.
+    `passwords` holds `admin_pass`, `rescue_pass` or `guest_file`. Nothing is stored for a server
+    without a config drive because, as in Nova, the HTTP metadata service does not serve them.
     """
     if not server["config_drive"]:
         return

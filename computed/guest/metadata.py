@@ -371,6 +371,8 @@ def drive_files(inputs: MetadataInputs) -> dict[str, bytes]:
     }
     for index, content in enumerate(server["files"].values()):
         files[f"openstack/content/{index:04}"] = base64.b64decode(content)
+    if "guest_file" in secrets:
+        files["ringstack/guest.json"] = secrets["guest_file"].encode()
     for version in DRIVE_EC2_VERSIONS:
         tree = ec2_tree(inputs, version)
         if server["key_data"]:
