@@ -38,7 +38,7 @@ COMMANDS = {
     "ring": ("cli.cluster.ring", "Manage storage devices, data placement and rebalancing."),
     "ha": ("cli.ha.command", "Keep the APIs running when any one node fails."),
     "nat": ("cli.cloud.nat", "Enable or disable outbound NAT for guests."),
-    "image": ("cli.services.image", "Import images from files, URLs and Simple Streams indexes."),
+    "image": ("cli.services.image", "Import images, or build images for databases and Spark."),
     "volume": (
         "cli.services.volume",
         "Attach volumes to this machine, or export them over NBD.",

@@ -22,7 +22,8 @@ USER = "ringstack"
 HOME = "/var/cache/ringstack-service"
 NOTIFY_SOCKET = "NOTIFY_SOCKET"  # The variable that systemd sets for the service; see sd_notify(3).
 SYSTEMCTL_VERBS = {"up": "start", "down": "stop"}
-ROOT_COMMANDS = frozenset({"attach", "detach"})  # These `volume` commands manage block devices.
+# `volume attach` and `volume detach` manage block devices. `image build` installs packages.
+ROOT_COMMANDS = frozenset({"attach", "detach", "build"})
 
 
 def is_running_from_package() -> bool:

@@ -1,1 +1,1 @@
-"""A tiny guest image for demos and tests, built locally from Debian packages."""
+"""Guest images for demos, tests and managed guests, built locally from Debian packages."""

@@ -19,6 +19,7 @@ import shutil
 import struct
 import subprocess
 import tempfile
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from cli.guest.archive import Entry, archive, directory, link, program, text
@@ -26,6 +27,7 @@ from core.errors import Refused, failure_reason
 
 HERE = Path(__file__).parent
 CACHE = Path("~/.cache/ringstack/guest")
+RECIPE_FILES = ("archive.py", "curl.sh", "dhcp.sh", "image.py", "init.sh")
 DISK_MIB = 64
 PERSISTENT_MIB = 15  # Size of the persistent second partition.
 MIB = 1 << 20
@@ -64,14 +66,14 @@ DIRECTORIES = (
 )
 
 
-def missing_packages() -> list[str]:
+def missing_packages(packages: Mapping[str, str] = PACKAGES) -> list[str]:
     """Return the missing Debian packages that the build needs."""
-    return sorted({package for path, package in PACKAGES.items() if not Path(path).exists()})
+    return sorted({package for path, package in packages.items() if not Path(path).exists()})
 
 
-def install_tools() -> None:
+def install_tools(packages: Mapping[str, str] = PACKAGES) -> None:
     """Install missing build packages if running as root on Debian, or raise Refused."""
-    if not (package_names := missing_packages()):
+    if not (package_names := missing_packages(packages)):
         return
     if os.geteuid() == 0 and shutil.which("apt-get"):
         run("apt-get", "update", "-qq")
@@ -91,7 +93,7 @@ def ensure_image() -> Path:
     cache = CACHE.expanduser()
     cache.mkdir(parents=True, exist_ok=True)
     kernel = kernel_package(cache)
-    recipe = b"".join(path.read_bytes() for path in sorted(HERE.iterdir()) if path.is_file())
+    recipe = b"".join((HERE / name).read_bytes() for name in RECIPE_FILES)
     digest = hashlib.sha256(kernel.name.encode() + recipe).hexdigest()[:12]
     image_path = cache / f"guest-{digest}.raw"
     if not image_path.exists():
@@ -120,14 +122,22 @@ def kernel_package(cache: Path) -> Path:
 
 def build(kernel: Path, scratch: Path) -> Path:
     """Build the disk image in a scratch directory and return its path."""
-    root = scratch / "kernel"
-    run("dpkg-deb", "-x", kernel, root)
-    version = next((root / "lib" / "modules").iterdir()).name
-    run("depmod", "-b", root, version)
-    initramfs = scratch / "initrd.gz"
-    entries = [*system_entries(), *module_entries(root, version)]
-    initramfs.write_bytes(gzip.compress(archive(entries), 9, mtime=0))
-    return build_disk(root / "boot" / f"vmlinuz-{version}", initramfs, scratch)
+    boot_partition, data_partition = scratch / "partition", scratch / "data"
+    with boot_partition.open("wb") as file:
+        file.truncate((DISK_MIB - PERSISTENT_MIB) * MIB - FIRST_SECTOR * SECTOR)
+    with data_partition.open("wb") as file:
+        file.truncate(PERSISTENT_MIB * MIB)
+    identity_options = ("-U", PERSISTENT_UUID, "-E", f"hash_seed={PERSISTENT_UUID}", "-L", "kept")
+    run("mke2fs", "-q", "-t", "ext4", "-O", "^metadata_csum", *identity_options, data_partition)
+    fill_boot_partition(boot_partition, kernel, system_entries(), MODULES)
+    disk_path = scratch / "disk.raw"
+    with disk_path.open("wb") as file:
+        file.write(boot_sector(DISK_MIB - PERSISTENT_MIB, PERSISTENT_MIB))
+        file.seek(FIRST_SECTOR * SECTOR)
+        for path in (boot_partition, data_partition):
+            with path.open("rb") as contents:
+                shutil.copyfileobj(contents, file, MIB)
+    return disk_path
 
 
 def system_entries() -> list[Entry]:
@@ -178,10 +188,10 @@ def with_libraries(*programs: str) -> list[Entry]:
     ]
 
 
-def module_entries(root: Path, version: str) -> list[Entry]:
+def module_entries(root: Path, version: str, modules: Iterable[str]) -> list[Entry]:
     """Return entries for the guest's kernel modules and dependencies, uncompressed."""
     paths: set[Path] = set()
-    for name in MODULES:
+    for name in modules:
         output = run("modprobe", "-d", root, "-S", version, "--show-depends", name, check=False)
         paths |= {
             Path(line.split()[1]) for line in output.splitlines() if line.startswith("insmod")
@@ -207,15 +217,21 @@ def module_entries(root: Path, version: str) -> list[Entry]:
     ]
 
 
-def build_disk(kernel: Path, initramfs: Path, scratch: Path) -> Path:
-    """Assemble a disk with a syslinux boot partition and an empty data partition."""
-    partition, data_partition = scratch / "partition", scratch / "kept"
-    with partition.open("wb") as file:
-        file.truncate((DISK_MIB - PERSISTENT_MIB) * MIB - FIRST_SECTOR * SECTOR)
-    with data_partition.open("wb") as file:
-        file.truncate(PERSISTENT_MIB * MIB)
-    identity_options = ("-U", PERSISTENT_UUID, "-E", f"hash_seed={PERSISTENT_UUID}", "-L", "kept")
-    run("mke2fs", "-q", "-t", "ext4", "-O", "^metadata_csum", *identity_options, data_partition)
+def fill_boot_partition(
+    partition: Path, kernel_deb: Path, entries: Iterable[Entry], modules: Iterable[str]
+) -> None:
+    """Write syslinux, a kernel and an initramfs of `entries` and `modules` to a partition file.
+
+    The partition's directory receives temporary files.
+    """
+    scratch = partition.parent
+    root, initramfs = scratch / "kernel", scratch / "initrd.gz"
+    run("dpkg-deb", "-x", kernel_deb, root)
+    version = next((root / "lib" / "modules").iterdir()).name
+    run("depmod", "-b", root, version)
+    contents = archive([*entries, *module_entries(root, version, modules)])
+    initramfs.write_bytes(gzip.compress(contents, 9, mtime=0))
+    kernel = root / "boot" / f"vmlinuz-{version}"
     run("mkfs.vfat", "-n", LABEL, "-i", "52494e47", "-h", str(FIRST_SECTOR), partition)
     run("syslinux", "--install", partition)
     menu = scratch / "syslinux.cfg"
@@ -225,23 +241,15 @@ def build_disk(kernel: Path, initramfs: Path, scratch: Path) -> Path:
     )
     for source, name in ((kernel, "vmlinuz"), (initramfs, "initrd.gz"), (menu, "syslinux.cfg")):
         run("mcopy", "-i", partition, source, f"::/{name}")
-    disk_path = scratch / "disk.raw"
-    with disk_path.open("wb") as file:
-        file.write(boot_sector())
-        file.seek(FIRST_SECTOR * SECTOR)
-        for path in (partition, data_partition):
-            with path.open("rb") as contents:
-                shutil.copyfileobj(contents, file, MIB)
-    return disk_path
 
 
-def boot_sector() -> bytes:
+def boot_sector(data_start_mib: int, data_mib: int) -> bytes:
     """Return an MBR with syslinux's code, a boot partition and a data partition."""
     code = Path("/usr/lib/SYSLINUX/mbr.bin").read_bytes()[:440].ljust(440, b"\0")
-    persistent_start = (DISK_MIB - PERSISTENT_MIB) * MIB // SECTOR
+    data_start = data_start_mib * MIB // SECTOR
     entries = (
-        (0x80, FAT32_LBA, FIRST_SECTOR, persistent_start - FIRST_SECTOR),
-        (0, LINUX, persistent_start, PERSISTENT_MIB * MIB // SECTOR),
+        (0x80, FAT32_LBA, FIRST_SECTOR, data_start - FIRST_SECTOR),
+        (0, LINUX, data_start, data_mib * MIB // SECTOR),
     )
     chs_max = b"\xfe\xff\xff"
     table = b"".join(

@@ -1,4 +1,4 @@
-"""The `ringstack image` commands, which import images through the Image API.
+"""The `ringstack image` commands, which import and build images through the Image API.
 
 A source is a file, a URL or a distribution's index.
 
@@ -17,21 +17,24 @@ import tempfile
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
-from urllib.parse import urljoin, urlsplit
+from urllib.parse import urlencode, urljoin, urlsplit
 
 import click
 from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
 from cli.api_client import OpenStack
+from cli.guest import engine_image
 from cli.options import credentials_option, json_option
+from cli.packaged import as_root
 from core.errors import Conflict, NotFound, Refused, Unavailable, describe
 from core.http.client import Client, Reply
 from core.installation import Installation, host_of, local_url
+from guestd.contract import ENGINE_PROPERTY, ENGINES, VERSION_PROPERTY
 from imaged.formats.detect import CONVERTIBLE_FORMATS, detect, rejection_reason
 from imaged.formats.finding import Finding
 from imaged.simplestreams import Disk, find_disks, parse_document, product_files, root_of
@@ -42,6 +45,7 @@ TIMEOUT_S = 60.0
 CONVERSION_TIMEOUT_S = 3600.0
 POLL_INTERVAL_S = 0.3
 RAW_FORMATS = frozenset({"raw", "gpt", "tar"})
+BUILD_PROPERTY = "ringstack_build"  # The digest of the inputs of an engine image.
 
 Advance = Callable[[int], None]
 
@@ -105,6 +109,73 @@ def import_(
         click.echo(
             f"{created['id']}  {created['name']}  {created['disk_format']}  {created['size']} bytes"
         )
+
+
+@image.command("build")
+@credentials_option
+@json_option
+@click.argument("engine", type=click.Choice(ENGINES))
+@click.option("--refresh", is_flag=True, help="Install the newest Debian packages again.")
+def build(data: Path, engine: str, *, as_json: bool, refresh: bool) -> None:
+    """Build the guest image of a database engine or of Spark, and add it to the cloud.
+
+    The image is built from Debian packages, which requires root, and is cached. It belongs to
+    the service project. A flavor is created if none is large enough.
+    """
+    installation, console = Installation(data), Console(stderr=True, highlight=False, markup=False)
+    project_id = asyncio.run(service_project_id(installation))
+    with as_root():
+        files = engine_image.ensure_files(engine, console.print, refresh=refresh)
+        disk = engine_image.ensure_disk(files, console.print).open("rb")
+    with disk:  # Without root, the cache is reachable only through the open file.
+        path = Path(f"/proc/self/fd/{disk.fileno()}")
+        created = asyncio.run(publish_engine(installation, project_id, files, path, console))
+    click.echo(json.dumps(created, indent=2) if as_json else f"{created['id']}  {created['name']}")
+
+
+async def service_project_id(installation: Installation) -> str:
+    """Return the ID of the project that owns managed guests, or raise NotFound."""
+    cloud = OpenStack(installation)
+    await cloud.log_in()
+    path = "/identity/v3/projects?domain_id=default"
+    project = await cloud.find_by_name(path, "projects", "service")
+    if project is None:
+        raise NotFound("NoProject", "the default domain has no project named service; create it")
+    return str(project["id"])
+
+
+async def publish_engine(
+    installation: Installation,
+    project_id: str,
+    files: engine_image.EngineFiles,
+    disk: Path,
+    console: Console,
+) -> dict[str, Any]:
+    """Create an engine's image and a large enough flavor unless they exist; return the image."""
+    cloud, recipe = OpenStack(installation), engine_image.RECIPES[files.engine]
+    await cloud.log_in()
+    query = f"minRam={recipe.min_ram_mb}&minDisk={recipe.min_disk_gb}&is_public=true"
+    if not (await cloud.call("GET", f"/compute/v2.1/flavors?{query}"))["flavors"]:
+        name = f"{files.engine}.small"
+        flavor = {"name": name, "vcpus": 1, "ram": recipe.min_ram_mb, "disk": recipe.min_disk_gb}
+        await cloud.call("POST", "/compute/v2.1/flavors", {"flavor": flavor})
+        console.print(f"Created the flavor {name}")
+    identity = {"owner": project_id, BUILD_PROPERTY: files.digest}
+    query = urlencode({**identity, "status": "active", "visibility": "all"})
+    if existing := (await cloud.call("GET", f"/image/v2/images?{query}"))["images"]:
+        console.print("The cloud already has this image")
+        return dict(existing[0])
+    attributes = {
+        "name": f"{files.engine}-{files.version}",
+        "disk_format": "raw",
+        "container_format": "bare",
+        "visibility": "private",
+        "min_ram": recipe.min_ram_mb,
+        "min_disk": recipe.min_disk_gb,
+        ENGINE_PROPERTY: files.engine,
+        VERSION_PROPERTY: files.version,
+    }
+    return await ImageClient(installation).create_image(attributes | identity, disk, console)
 
 
 def parse_property(text: str) -> tuple[str, str]:
@@ -252,7 +323,7 @@ class ImageClient:
         self._client = Client(local_url(config, config.api_port))
 
     async def create_image(
-        self, attributes: dict[str, str], path: Path, console: Console
+        self, attributes: Mapping[str, object], path: Path, console: Console
     ) -> dict[str, Any]:
         """Create an image, upload its data and wait until volumes can be created from it."""
         await self._cloud.log_in()
