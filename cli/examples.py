@@ -85,6 +85,8 @@ EXAMPLE_ARGUMENTS = {
     "volume detach": "data1",
     "volume export": "data1 --snapshot nightly",
     "volume exports": "",
+    "spark": "submit job.py",
+    "spark submit": "--workers 2 job.py s3://data/output",
     "nat": "on",
     "nat off": "",
     "nat on": "",

@@ -43,6 +43,7 @@ COMMANDS = {
         "cli.services.volume",
         "Attach volumes to this machine, or export them over NBD.",
     ),
+    "spark": ("cli.services.spark", "Run a PySpark file as a job, and follow its output."),
     "fsck": ("cli.fsck.command", "Check that every object is complete (read-only)."),
     "sweep": ("cli.cluster.sweep", "Run garbage collection on tombstones and unreferenced blobs."),
     "scrub": ("cli.cluster.scrub", "Verify all stored data and repair corrupt records."),
@@ -85,7 +86,16 @@ SECTIONS = {
         "sweep",
         "why",
     ),
-    "Services": ("image", "volume", "nat", "encryption-key", "token-key", "meter", "usage"),
+    "Services": (
+        "image",
+        "volume",
+        "spark",
+        "nat",
+        "encryption-key",
+        "token-key",
+        "meter",
+        "usage",
+    ),
     "Developer tools": ("check", "sim", "bench"),
 }
 

@@ -112,7 +112,7 @@ def install_spark(root: Path, cache: Path, progress: Callable[[str], None]) -> s
 def _run(command: Sequence[str | Path], purpose: str) -> None:
     if not shutil.which(command[0]):
         raise Refused("MissingProgram", f"could not {purpose}: install `{command[0]}` first")
-    result = subprocess.run(  # noqa: S603
+    result = subprocess.run(
         command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False, umask=0o022
     )
     if result.returncode:
