@@ -6,12 +6,14 @@ source address can be trusted because taps drop spoofed addresses (`networkd.pla
 
 Only the IMDSv2 headers are forwarded, and the request reaches the Compute API over this host's
 service link. Requests that are signed for S3 go to `networkd.agent.s3_relay` instead.
+Each listener also has a socket for `networkd.agent.guest_gateway`.
 A request is read completely before it takes a shared slot, so a slow guest delays only itself.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import socket
 from collections import Counter
@@ -24,13 +26,14 @@ from core.errors import Refused, Unavailable
 from core.http.message import with_retry_after
 from core.http.server import HOP_LIMIT, HttpServer, Request, Response
 from core.rpc.service_client import ServiceLink
+from networkd.agent.guest_gateway import GuestGateway
 from networkd.agent.netns import call_in_namespace
 from networkd.agent.s3_relay import S3Relay, is_for_s3
 from networkd.plan.plan import Listener
 
 log = logging.getLogger("ringstack.metadata")
 
-ADDRESS, PORT = "169.254.169.254", 80
+ADDRESS, PORT, GATEWAY_PORT = "169.254.169.254", 80, 443
 IFNAME_BYTES = 16
 BODY_BYTES_MAX = 64 << 10
 SIGNAL = "/signal/"
@@ -67,12 +70,12 @@ def is_safe_path(path: str) -> bool:
     return path.startswith("/") and ".." not in parts and "." not in parts
 
 
-def _socket(link: str) -> socket.socket:
+def _socket(link: str, port: int) -> socket.socket:
     listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, link.encode())
-        listener.bind((ADDRESS, PORT))
+        listener.bind((ADDRESS, port))
         listener.listen(128)
         listener.setblocking(False)
     except OSError:
@@ -82,11 +85,11 @@ def _socket(link: str) -> socket.socket:
 
 
 class MetadataListener(NamedTuple):
-    """A running listener with its socket and HTTP server."""
+    """A running listener with its socket. `cleanup` stops its HTTP server and its gateway."""
 
     listener: Listener
     socket: socket.socket
-    server: HttpServer
+    cleanup: contextlib.AsyncExitStack
 
     def is_current(self, desired: Listener) -> bool:
         """Return True if the listener matches `desired` and its interface still exists.
@@ -109,6 +112,7 @@ class MetadataProxy:
 
     def __init__(self, env: Env, api: ServiceLink, s3: S3Relay | None = None) -> None:
         self._s3 = s3
+        self._gateway = GuestGateway(api, s3) if s3 else None
         self._env = env
         self._api = api
         self.owner: PortLookup = no_owner
@@ -131,17 +135,27 @@ class MetadataProxy:
         return faults
 
     async def _open(self, listener: Listener) -> MetadataListener:
-        bound_socket = await self._env.offload(
-            lambda: call_in_namespace(listener.space, partial(_socket, listener.link))
-        )
-        link_slots = asyncio.Semaphore(CONCURRENT_PER_LINK_MAX)
-        server = HttpServer(partial(self._handle, listener.network, link_slots))
-        await server.listen(listener=bound_socket)
-        return MetadataListener(listener, bound_socket, server)
+        def bind(port: int) -> socket.socket:
+            return call_in_namespace(listener.space, partial(_socket, listener.link, port))
+
+        async with contextlib.AsyncExitStack() as cleanup:
+            bound_socket = await self._env.offload(partial(bind, PORT))
+            link_slots = asyncio.Semaphore(CONCURRENT_PER_LINK_MAX)
+            server = HttpServer(partial(self._handle, listener.network, link_slots))
+            await server.listen(listener=bound_socket)
+            cleanup.push_async_callback(server.stop, 0.0)
+            if self._gateway is not None:
+                tls_socket = await self._env.offload(partial(bind, GATEWAY_PORT))
+                port_of = partial(self.owner, listener.network)
+                task = asyncio.create_task(self._gateway.serve(tls_socket, port_of))
+                cleanup.enter_context(tls_socket)
+                cleanup.push_async_callback(asyncio.wait, [task])
+                cleanup.callback(task.cancel)
+            return MetadataListener(listener, bound_socket, cleanup.pop_all())
 
     async def close(self, port_id: str) -> None:
         """Close the listener on a port."""
-        await self._listeners.pop(port_id).server.stop(0.0)
+        await self._listeners.pop(port_id).cleanup.aclose()
 
     async def stop(self) -> None:
         """Close all listeners."""
