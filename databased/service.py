@@ -9,6 +9,7 @@ from blockd.volume_api import VolumeAPI
 from computed.server_api import ServerAPI
 from core.service.base import BaseService
 from core.settings.databases import DatabasesSettings
+from databased.tables import BILLED_KINDS, instance
 from guestd.guest_api import GuestAPI
 from networkd.port_api import PortAPI
 
@@ -25,6 +26,12 @@ class Service(BaseService):
     settings: DatabasesSettings
     # The instances that the reconciler visits next. Its periodic sweep covers lost entries.
     pending_ids: set[str] = field(default_factory=set)
+
+    def __post_init__(self) -> None:
+        self.database.billed_resources += [
+            (kind, instance.c[column], instance.c.project_id)
+            for column, kind in BILLED_KINDS.items()
+        ]
 
     def wake_instance(self, instance_id: str) -> None:
         """Request a reconcile pass for an instance and its replica set."""

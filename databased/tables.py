@@ -11,6 +11,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.quota import UNLIMITED, Quota, quota_table
 from core.sql.table import Id, Indexed, Name, Text, column, define_table, new_metadata, reference
+from guestd.agent.database_state import Tombstone
 
 InstanceKey = Annotated[str, reference("database_instance.id", primary_key=True)]
 NameKey = Annotated[Name, column(primary_key=True)]
@@ -32,6 +33,7 @@ class InstanceRow(TypedDict):
         restart_count: The number of requested restarts.
         root_password: Sealed. It is "" while the root user is disabled.
         was_root_enabled: Trove's `rootEnabled`, which stays true after the user is disabled.
+        tombstones: The deletions and renamings that the agent has not applied yet.
         replication_password: Sealed, and shared by a primary and its replicas.
         tls: The sealed key and certificate, which are valid for `tls_addresses`.
         restorable_us: The start of the instance's history, or 0 until it is first ACTIVE.
@@ -74,6 +76,7 @@ class InstanceRow(TypedDict):
     restart_count: int
     root_password: Text
     was_root_enabled: bool
+    tombstones: list[Tombstone]
     replication_password: Text
     tls: Text
     tls_addresses: list[str]
@@ -181,6 +184,8 @@ history = define_table("database_history", metadata, HistoryRow)
 backup = define_table("database_backup", metadata, BackupRow)
 configuration = define_table("database_configuration", metadata, ConfigurationRow)
 limits = quota_table("database_quota", metadata)
+# The columns of `instance` that name billable resources, with their kinds in usage records.
+BILLED_KINDS = {"server_id": "server", "volume_id": "volume", "floating_ip_id": "floating_ip"}
 
 
 async def _usage(db: Connection, project_id: str, _user_id: str) -> dict[str, int]:

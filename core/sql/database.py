@@ -139,6 +139,9 @@ class Database:
         # Accounting hooks. Each runs inside a write transaction, just before commit, and receives
         # the IDs passed to `changed`.
         self.accounting_hooks: list[AccountingHook] = []
+        # The resources that a service holds for a user's project, which is billed for them. Each
+        # entry has the kind, the column with the resource's ID and the column with the project's.
+        self.billed_resources: list[tuple[str, sa.Column[str], sa.Column[str]]] = []
         # Hooks awaited after each commit, before the writer continues.
         self.commit_hooks: list[Callable[[], Awaitable[None]]] = []
         self._backend: Backend

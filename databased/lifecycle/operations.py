@@ -21,6 +21,7 @@ from databased import tables
 from databased.lifecycle import records, resources
 from databased.service import Service
 from databased.tables import QUOTA, BackupRow, Catalog, DatabaseRow, InstanceRow, UserRow
+from guestd.agent.database_state import Tombstone
 from guestd.contract import Guest, GuestImage
 
 READY = ("ACTIVE", "RESTART_REQUIRED")
@@ -28,7 +29,9 @@ RUNNING_BACKUP = ("NEW", "BUILDING")
 DAY_US = 86_400 * SECOND_US
 HEARTBEAT_EXPIRY_US = 90 * SECOND_US
 BACKUP_DEADLINE_US = DAY_US
+HAND_OVER_DEADLINE_US = 300 * SECOND_US  # Short, because no instance accepts writes meanwhile.
 MAX_REPLICAS = 5
+MAX_TOMBSTONES = 200
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -190,6 +193,7 @@ async def create_instance(db: Connection, service: Service, new: NewInstance) ->
         "restart_count": 0,
         "root_password": "",
         "was_root_enabled": False,
+        "tombstones": [],
         "replication_password": (
             primary["replication_password"] if primary else _new_password(service, new.project_id)
         ),
@@ -245,7 +249,9 @@ async def update_instance(
     await records.update(db, service, row, changes)
 
 
-async def catalog_changed(db: Connection, service: Service, row: InstanceRow) -> None:
+async def catalog_changed(
+    db: Connection, service: Service, row: InstanceRow, tombstones: Sequence[Tombstone] = ()
+) -> None:
     """Record a change of the user or database rows, or of the root columns, of an instance.
 
     Raises:
@@ -254,8 +260,11 @@ async def catalog_changed(db: Connection, service: Service, row: InstanceRow) ->
     check_ready(row, "BACKUP")
     if row["replica_of"]:
         raise Fault(422, f"Instance {row['id']} is a replica. Change its replication source.")
-    current = await rows.by_id(db, tables.instance, row["id"])
-    catalog = await records.read_catalog(db, current or row)
+    row = await rows.by_id(db, tables.instance, row["id"]) or row
+    if len(row["tombstones"]) + len(tombstones) > MAX_TOMBSTONES:
+        raise Fault(422, f"Instance {row['id']} has not applied its earlier changes. Retry later.")
+    await records.update(db, service, row, {"tombstones": [*row["tombstones"], *tombstones]})
+    catalog = await records.read_catalog(db, row)
     for member in await records.replica_set(db, row):
         await records.write_catalog(db, service, member, catalog)
 
@@ -418,8 +427,9 @@ async def promote(db: Connection, service: Service, row: InstanceRow) -> None:
         if not is_reporting(await _guest(db, service, member), service.now_us()):
             raise Fault(422, f"Instance {member['id']} does not respond. Eject a failed source.")
     await _hold_replicas(db, service, primary, "PROMOTE")
-    await records.update(db, service, primary, {"is_fenced": True})
     await _begin(db, service, primary, "PROMOTE", "hand_over", successor_id=row["id"])
+    deadline_us = service.now_us() + HAND_OVER_DEADLINE_US
+    await records.update(db, service, primary, {"is_fenced": True, "deadline_us": deadline_us})
 
 
 async def eject(db: Connection, service: Service, row: InstanceRow) -> None:

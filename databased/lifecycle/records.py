@@ -12,11 +12,10 @@ from core.sql.database import Connection, after_commit, changed
 from core.sql.table import Partial
 from core.timestamps import SECOND_US
 from databased.service import Service
-from databased.tables import Catalog, InstanceRow, database, history, instance, user
+from databased.tables import BILLED_KINDS, Catalog, InstanceRow, database, history, instance, user
 
 STEP_DEADLINE_S = 1800
 MAX_HISTORY_ROWS = 500
-BILLED_KINDS = {"server_id": "server", "volume_id": "volume", "floating_ip_id": "floating_ip"}
 
 
 async def update(

@@ -15,7 +15,7 @@ from computed import states
 from computed.tables.server import server
 from core.auth.service_token import SERVICE
 from core.sql import rows
-from core.sql.database import Connection
+from core.sql.database import Connection, Database
 from core.sql.rows import Condition
 from core.sql.table import Table
 from imaged.states import READABLE
@@ -115,14 +115,21 @@ KINDS: Mapping[str, Kind] = {
 
 
 async def billable_resources(
-    db: Connection, kind: str, resource_ids: Collection[str] | None = None
+    db: Connection, database: Database, kind: str, resource_ids: Collection[str] | None = None
 ) -> StatesById:
     """Return billable resources of one type by ID, limited to `resource_ids` if given."""
     table, read_states = KINDS[kind]
-    if resource_ids is None:
-        return await read_states(db, sa.true())
+    ordered = sorted(resource_ids or ())
+    batches = [ordered[at : at + BATCH_SIZE] for at in range(0, len(ordered), BATCH_SIZE)]
     states_by_id: StatesById = {}
-    ordered = sorted(resource_ids)
-    for at in range(0, len(ordered), BATCH_SIZE):
-        states_by_id |= await read_states(db, table.c.id.in_(ordered[at : at + BATCH_SIZE]))
+    for batch in [None] if resource_ids is None else batches:
+        states_by_id |= await read_states(db, table.c.id.in_(batch) if batch else sa.true())
+        for billed_kind, id_column, project_column in database.billed_resources:
+            if billed_kind != kind:
+                continue
+            owners = sa.select(id_column, project_column)
+            owners = owners.where(id_column.in_(batch)) if batch else owners
+            for resource_id, project_id in await rows.fetch_tuples(db, owners):
+                if state := states_by_id.get(resource_id):
+                    states_by_id[resource_id] = state._replace(project_id=project_id)
     return states_by_id

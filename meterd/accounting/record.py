@@ -54,7 +54,7 @@ class UsageRecorder(Component):
     async def _write(
         self, db: Connection, kind: str, names: Collection[str], *, begins_now: bool = False
     ) -> None:
-        current = await billable_resources(db, kind, names)
+        current = await billable_resources(db, self._database, kind, names)
         now_us = self._service.now_us()
         conditions = (usage.c.kind == kind, usage.c.resource_id.in_(sorted(names)))
         usage_rows = await rows.fetch_all(db, sa.select(usage).where(*conditions))
@@ -113,7 +113,7 @@ class UsageRecorder(Component):
         count = 0
         for kind in KINDS:
             async with self._database.read() as db:
-                current = await billable_resources(db, kind)
+                current = await billable_resources(db, self._database, kind)
                 usage_rows = await rows.filter_by(db, usage, kind=kind, end_us=None)
             open_rows = {row["resource_id"]: row for row in usage_rows}
             outdated_ids = [

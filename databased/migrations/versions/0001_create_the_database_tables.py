@@ -106,6 +106,7 @@ def upgrade() -> None:
         sa.Column("restart_count", sa.BigInteger(), nullable=False),
         sa.Column("root_password", sa.Text(), nullable=False),
         sa.Column("was_root_enabled", sa.Boolean(), nullable=False),
+        sa.Column("tombstones", sa.JSON(), nullable=False),
         sa.Column("replication_password", sa.Text(), nullable=False),
         sa.Column("tls", sa.Text(), nullable=False),
         sa.Column("tls_addresses", sa.JSON(), nullable=False),
