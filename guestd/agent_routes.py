@@ -20,6 +20,7 @@ from core.json_types import JsonObject
 from core.service.base import Component
 from core.sql import rows
 from core.sql.database import Connection
+from core.sql.table import Partial
 from guestd import certificates
 from guestd.contract import GATEWAY_ADDRESS
 from guestd.service import GATEWAY_RULE, Service
@@ -116,7 +117,7 @@ class AgentRoutes(Component[Service]):
         if not _is_shallow(report.observed, OBSERVED_DEPTH_MAX):
             raise bad_request("The observed state is nested too deeply.")
         is_current = report.failed_generation == row["generation"]
-        changes = {
+        changes: Partial[GuestRow] = {
             "boot_id": report.boot_id,
             "applied_generation": report.applied_generation,
             "error": report.error.replace("\0", "") if is_current else "",
@@ -128,7 +129,8 @@ class AgentRoutes(Component[Service]):
         async with self._database.write() as db:
             if (await _authenticated_guest(db, call))["generation"] != row["generation"]:
                 changes["error"] = ""
-            await rows.update(db, guest, row["id"], changes | {"reported_us": now_us})
+            changes["reported_us"] = now_us
+            await rows.update(db, guest, row["id"], changes)
         for wake in self._service.report_observers if has_changed else ():
             wake(row["id"])
 

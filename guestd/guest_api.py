@@ -180,8 +180,9 @@ class GuestAPI:
         if vault.decrypt(f"guest/{guest_id}", row["desired"]) == text:
             return row["generation"]
         sealed, generation = vault.encrypt(f"guest/{guest_id}", text), row["generation"] + 1
-        changes = {"desired": sealed, "generation": generation, "error": ""}
-        await rows.update(db, guest, guest_id, changes)
+        await rows.update(
+            db, guest, guest_id, {"desired": sealed, "generation": generation, "error": ""}
+        )
         wake = partial(self._service.desired_changed.wake, row["port_id"])
         after_commit(db, f"guest {guest_id}", wake)
         return generation
