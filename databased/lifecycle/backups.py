@@ -61,7 +61,7 @@ async def plan(
 async def finish(db: Connection, service: Service, row: BackupRow, fault: str = "") -> None:
     """End a running backup, and with it the status BACKUP of its instance."""
     status = "FAILED" if fault else "COMPLETED"
-    columns = {"status": status, "fault": fault, "updated_us": service.now_us()}
+    columns: Partial[BackupRow] = {"status": status, "fault": fault, "updated_us": service.now_us()}
     await rows.update(db, backup, row["id"], columns)
     owner = await rows.by_id(db, instance, row["instance_id"])
     if owner and owner["status"] == "BACKUP":

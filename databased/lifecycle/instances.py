@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any, cast
 
 import msgspec
 
@@ -68,7 +69,7 @@ class Executor:
             await self._set(**self.action.columns)
 
     async def _set(self, **columns: object) -> None:
-        await records.update(self.db, self.service, self.member.row, columns)
+        await records.update(self.db, self.service, self.member.row, cast("Any", columns))
 
     @property
     def _guest(self) -> Guest:
@@ -158,7 +159,7 @@ class Executor:
             moved += ["backup_time", "backup_retention_days", "next_backup_us"]
         of_old, of_new = ({name: row.get(name) for name in moved} for row in (old, new))
         step = records.step_columns(service.now_us(), new["status"], "take_over")
-        await records.update(db, service, new, {**of_old, **step})
+        await records.update(db, service, new, cast("Any", of_old | step))
         await self._set(**of_new)
 
     async def _scheduled_backup(self) -> None:

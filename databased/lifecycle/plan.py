@@ -18,6 +18,7 @@ from databased.tables import BackupRow
 
 CERTIFICATE_RENEWAL_US = 30 * DAY_US
 FENCING_STEPS = ("hand_over", "stop_server", "elect")
+BUSY_VOLUME = ("creating", "restoring-backup", "extending", "deleting")
 AGENT_FAULT = "The instance could not apply a change: "
 
 Kind = Literal[
@@ -264,7 +265,7 @@ class Planner:
         member, guest = self.member, self.member.guest
         if member.row["floating_ip_id"] or (guest and not guest.is_deleting):
             return Action("release", {"floating_ip_id": "", "public_address": ""})
-        if guest or member.is_volume_needed or member.volume_status == "deleting":
+        if guest or member.is_volume_needed or member.volume_status in BUSY_VOLUME:
             return None
         return Action("delete_volume" if member.volume_status else "remove")
 

@@ -54,7 +54,7 @@ async def _run_pass(service: Service, *, is_sweep: bool) -> bool:
     """Visit the replica sets and backups that may need work. Return True if any is in progress."""
     woken_ids = set(service.pending_ids)
     service.pending_ids.clear()
-    has_expired = is_sweep and backup.c.expires_us.between(1, service.now_us())
+    has_expired = backup.c.expires_us.between(1, service.now_us() if is_sweep else 0)
     async with service.database.read() as db:
         columns = sa.select(instance.c.id, instance.c.replica_of, instance.c.step)
         instances = await rows.fetch_tuples(db, columns)

@@ -24,7 +24,7 @@ async def update(
     """Update an instance, in the database and in `row`, and wake the reconciler."""
     changes = {**changes, "updated_us": service.now_us()}
     await rows.update(db, instance, row["id"], changes)
-    row.update(changes)  # type: ignore[typeddict-item]
+    row.update(changes)
     for column, kind in BILLED_KINDS.items():
         if resource_id := changes.get(column):
             changed(db, kind, str(resource_id))  # Usage accounting bills the instance's project.
