@@ -142,7 +142,6 @@ MARIADB = Datastore(
         "key_buffer_size": _integer(MIB, 4 * GIB),
         "lock_wait_timeout": _integer(0, 31536000),
         "max_allowed_packet": _integer(16 * KIB, GIB),
-        "max_connect_errors": _integer(1),
         "max_connections": _integer(10, 100000),
         "max_heap_table_size": _integer(16 * KIB, TIB),
         "max_statement_time": Parameter("float", 0, 31536000),
@@ -191,7 +190,7 @@ def check_setting(datastore: Datastore, name: str, value: object) -> SettingValu
     return value
 
 
-def _check_name(datastore: Datastore, kind: str, name: str, is_reserved: bool) -> None:
+def _check_name(datastore: Datastore, kind: str, name: str, *, is_reserved: bool) -> None:
     if len(name) > datastore.name_length_max:
         raise ValueError(
             f"{kind} name '{name}' is too long. Max length = {datastore.name_length_max}."
@@ -204,14 +203,16 @@ def _check_name(datastore: Datastore, kind: str, name: str, is_reserved: bool) -
 
 def check_database_name(datastore: Datastore, name: str) -> None:
     """Reject a database name that is malformed or reserved."""
-    _check_name(datastore, "Database", name, name.lower() in datastore.reserved_databases)
+    is_reserved = name.lower() in datastore.reserved_databases
+    _check_name(datastore, "Database", name, is_reserved=is_reserved)
 
 
 def check_user(datastore: Datastore, name: str, host: str = ANY_HOST) -> None:
     """Reject a malformed or reserved user name, and a host that is not an IP address pattern."""
     is_postgresql = datastore.name == POSTGRESQL.name
     is_system_role = is_postgresql and name.startswith("pg_")
-    _check_name(datastore, "User", name, is_system_role or name.lower() in datastore.reserved_users)
+    is_reserved = is_system_role or name.lower() in datastore.reserved_users
+    _check_name(datastore, "User", name, is_reserved=is_reserved)
     if is_postgresql and host != ANY_HOST:
         raise ValueError("PostgreSQL users have no host. Use the instance's allowed_cidrs instead.")
     if not _HOST.fullmatch(host):

@@ -1,0 +1,376 @@
+"""The reconciliation and process supervision that PostgreSQL and MariaDB share.
+
+The engine starts only from `apply`, so a guest that reboots cannot resume an outdated role. Its
+configuration, keys and replication password are in /run, and never reach a clone or a backup.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import select
+import shutil
+import signal
+import subprocess
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, TypedDict, cast
+
+from . import data_volume
+from .data_volume import MIB, MOUNT_POINT, EngineError, make_directory, run, write_file
+from .database_state import Database, DesiredState, ObservedState, ObservedUser, Role, Tombstone
+from .engine import Machine
+from .sql_clients import Client, Row
+
+RUN_DIRECTORY = Path("/run/database")
+PID_FILE = Path("/run/database.pid")
+RECORD_FILE = MOUNT_POINT / "instance.json"
+APPLY_TIMEOUT_S = 120
+OBSERVE_TIMEOUT_S = 15
+LIST_BYTES_MAX = 12000
+LIST_ROWS_MAX = 5000  # More rows than fit into LIST_BYTES_MAX.
+TOMBSTONES_MAX = 2000
+
+
+class Record(TypedDict):
+    """The volume's owner, its completed tombstones, and a digest of each applied object."""
+
+    instance_id: str
+    tombstones: list[str]
+    digests: dict[str, str]
+
+
+def digest(*values: object) -> str:
+    """Return 32 hexadecimal digits that identify JSON values."""
+    return hashlib.sha256(json.dumps(values).encode()).hexdigest()[:32]
+
+
+def memory_mib() -> int:
+    """Return the size of the guest's memory."""
+    return int(Path("/proc/meminfo").read_text().split()[1]) // 1024
+
+
+def group_grants(rows: Iterable[Row]) -> list[ObservedUser]:
+    """Group rows with the columns `name`, `host` and `db` by user."""
+    users: dict[tuple[str, str], list[str]] = {}
+    for row in rows:
+        users.setdefault((row["name"], row["host"]), []).extend(filter(None, [row["db"]]))
+    return [{"name": name, "host": host, "databases": dbs} for (name, host), dbs in users.items()]
+
+
+def _truncate(items: list[Any]) -> bool:
+    size = 0
+    for index, item in enumerate(items):
+        size += len(json.dumps(item)) + 2
+        if size > LIST_BYTES_MAX:
+            del items[index:]
+            return True
+    return False
+
+
+class DatabaseEngine(ABC):
+    """An `Engine` for a database server, which runs as a child process."""
+
+    os_user: str
+    process_name: str
+    stop_signal: signal.Signals
+    directory: Path
+    desired: DesiredState
+
+    def __init__(self, machine: Machine) -> None:
+        self.machine = machine
+        self.log: deque[str] = deque(maxlen=8)
+        self.needs_restart = False
+        self._lock = threading.RLock()
+        self._process: subprocess.Popen[str] | None = None
+        self._role: Role | None = None
+        self._may_be_writable = False
+        self._restart_count = 0
+        self._is_stopping = False
+
+    @abstractmethod
+    def initialize(self, directory: Path) -> None:
+        """Create the engine's files in an empty directory."""
+
+    @abstractmethod
+    def prepare_start(self, *, is_clone: bool, is_first_start: bool) -> list[str]:
+        """Prepare the files and return the command. Only a primary may start writable."""
+
+    @abstractmethod
+    def reconfigure(self, *, has_new_tls: bool) -> None:
+        """Apply the settings to the running server."""
+
+    @abstractmethod
+    def connect(self, timeout_s: float = APPLY_TIMEOUT_S) -> Client:
+        """Open a session as the superuser."""
+
+    @abstractmethod
+    def assume_role(self, client: Client) -> None:
+        """Promote the server, or start or stop replication."""
+
+    @abstractmethod
+    def set_system_users(self, client: Client) -> None:
+        """Create the restricted root and the replication user, and set the latter's password."""
+
+    @abstractmethod
+    def set_root(self, client: Client) -> None:
+        """Enable or disable the restricted root."""
+
+    @abstractmethod
+    def apply_tombstone(self, client: Client, tombstone: Tombstone) -> None:
+        """Delete or rename an object, if it exists."""
+
+    @abstractmethod
+    def create_database(self, client: Client, database: Database) -> None:
+        """Create a database, unless it exists."""
+
+    @abstractmethod
+    def set_password(self, client: Client, name: str, host: str, password: str) -> None:
+        """Set a user's password, and create the user if necessary."""
+
+    @abstractmethod
+    def set_grants(self, client: Client, name: str, host: str, databases: list[str]) -> None:
+        """Replace the grants of a user, if it exists."""
+
+    @abstractmethod
+    def inspect(self, client: Client) -> ObservedState:
+        """Query the server's state, databases and users."""
+
+    @property
+    def replication_password(self) -> str:
+        """The replication password in a form that every engine accepts without quoting."""
+        return digest(self.desired["replication_password"])
+
+    def apply(self, desired: Mapping[str, Any]) -> None:
+        with self._lock:
+            self.desired = cast("DesiredState", desired)
+            device = self.machine.data_device
+            # A restart fences the primary: it ends every session, whatever its privileges.
+            is_demoted = self._may_be_writable and desired["role"] != "primary"
+            is_restart = self._restart_count != desired["restart_count"] or self.needs_restart
+            if is_demoted or is_restart or not self._is_running():
+                self._stop_server()
+            data_volume.mount(device, may_format=desired["is_new_volume"])
+            try:
+                if device and not data_volume.grow_online(device):
+                    self._stop_server()
+                    data_volume.grow_offline(device)
+            finally:
+                self._reconcile()
+            if device and data_volume.device_bytes(device) < desired["volume_gb"] * 1024 * MIB:
+                raise EngineError(f"The data volume has not reached {desired['volume_gb']} GiB.")
+
+    def observe(self) -> Mapping[str, Any]:
+        # Read the role first, so that the position of a fenced primary is its final one.
+        role = self._role
+        if role is None:
+            return {"healthy": False, "error": "The engine is not running."}
+        state: ObservedState
+        try:
+            with self.connect(OBSERVE_TIMEOUT_S) as client:
+                state = self.inspect(client)
+            state["is_truncated"] = _truncate(state["databases"]) | _truncate(state["users"])
+            state.update({"healthy": True, "role": role})
+        except (EngineError, OSError) as error:
+            state = {"healthy": False, "error": str(error)[:500]}
+        if self.needs_restart or not self._is_running():
+            threading.Thread(target=self._recover, daemon=True).start()
+        usage = shutil.disk_usage(MOUNT_POINT)
+        return state | {"volume_used_bytes": usage.used, "volume_total_bytes": usage.total}
+
+    def stop(self) -> None:
+        self._is_stopping = True
+        self._stop_server()
+
+    def _recover(self) -> None:
+        """Restart a server that has exited, and retry until it runs."""
+        while not self._is_stopping and self._lock.acquire(blocking=False):
+            try:
+                self.apply(self.desired)
+            except (EngineError, OSError) as error:
+                self.log.append(str(error))
+                print(f"Could not restart {self.process_name}: {error}", flush=True)
+            finally:
+                self._lock.release()
+            self.machine.report_now()
+            if self._role is not None:
+                return
+            time.sleep(10)
+
+    def _is_running(self) -> bool:
+        return self._process is not None and self._process.poll() is None
+
+    def _stop_server(self) -> None:
+        """Stop the server, which an earlier agent process may have started."""
+        self._role = None
+        with suppress(FileNotFoundError, ProcessLookupError):
+            pid = int(PID_FILE.read_text())
+            if Path(f"/proc/{pid}/comm").read_text().strip() == self.process_name:
+                with os.fdopen(os.pidfd_open(pid)) as process:
+                    signal.pidfd_send_signal(process.fileno(), self.stop_signal)
+                    if not select.select([process], [], [], APPLY_TIMEOUT_S)[0]:
+                        signal.pidfd_send_signal(process.fileno(), signal.SIGKILL)
+                        select.select([process], [], [])
+        if self._process:
+            self._process.wait(APPLY_TIMEOUT_S)
+        self._may_be_writable = self.needs_restart = False
+
+    def signal_server(self, number: signal.Signals) -> None:
+        """Send a signal to the running server."""
+        if self._process:
+            self._process.send_signal(number)
+
+    def _reconcile(self) -> None:
+        desired = self.desired
+        make_directory(RUN_DIRECTORY, self.os_user)
+        tls = cast("dict[str, str]", desired["tls"])
+        changes = [
+            write_file(RUN_DIRECTORY / f"{name}.pem", tls[name], self.os_user)
+            for name in ("key", "certificate", "ca")
+        ]
+        if not self.directory.exists():
+            self._create_files()
+        record: Record = {"instance_id": "", "tombstones": [], "digests": {}}
+        if RECORD_FILE.exists():
+            record = json.loads(RECORD_FILE.read_text())
+        self._may_be_writable |= desired["role"] == "primary"
+        was_running = self._is_running()
+        if not was_running:
+            self._start_server(record)
+        self._wait_for_server()
+        if was_running:
+            self.reconfigure(has_new_tls=any(changes))
+        with self.connect() as client:
+            self.assume_role(client)
+            self._role = desired["role"]
+            try:
+                if desired["role"] == "primary":
+                    self._apply_objects(client, record)
+                elif desired["role"] == "replica":
+                    # Replication changes the objects, and repeats the primary's deletions.
+                    pending = {tombstone["id"] for tombstone in desired["tombstones"]}
+                    record["tombstones"] += sorted(pending - set(record["tombstones"]))
+                    record["digests"] = {}
+            finally:
+                self._save(record)
+
+    def _save(self, record: Record) -> None:
+        del record["tombstones"][:-TOMBSTONES_MAX]
+        write_file(RECORD_FILE, json.dumps(record))
+
+    def _create_files(self) -> None:
+        if not self.desired["is_new_volume"]:
+            raise EngineError(f"The volume is not new, but it contains no {self.directory.name}.")
+        staging = MOUNT_POINT / "initializing"
+        if staging.exists():
+            shutil.rmtree(staging)
+        make_directory(staging, self.os_user)
+        self.initialize(staging)
+        run("sync", "-f", staging)
+        staging.rename(self.directory)
+        data_volume.sync_directory(MOUNT_POINT)
+
+    def _start_server(self, record: Record) -> None:
+        is_clone = record["instance_id"] != self.desired["instance_id"]
+        command = self.prepare_start(is_clone=is_clone, is_first_start=not PID_FILE.exists())
+        if is_clone:
+            record.update({"instance_id": self.desired["instance_id"], "digests": {}})
+            self._save(record)
+        if self._is_stopping:
+            raise EngineError("The guest is shutting down.")
+        self.log.clear()
+        self._restart_count = self.desired["restart_count"]
+        self._process = subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            user=self.os_user,
+            group=self.os_user,
+            extra_groups=[],
+            start_new_session=True,
+            errors="replace",
+        )
+        write_file(PID_FILE, str(self._process.pid))
+        threading.Thread(target=self._read_log, args=[self._process], daemon=True).start()
+
+    def _read_log(self, process: subprocess.Popen[str]) -> None:
+        # Clients can flood the log, and the serial console is slow. Only the last lines are stored.
+        assert process.stdout
+        with process.stdout as stream:
+            while line := stream.readline(300):
+                self.log.append(line.strip())
+
+    def _wait_for_server(self) -> None:
+        deadline = time.monotonic() + APPLY_TIMEOUT_S
+        while self._role is None:
+            try:
+                with self.connect():
+                    return
+            except (EngineError, OSError) as error:
+                is_running = self._is_running()
+                time.sleep(0.2)
+                if not is_running or time.monotonic() > deadline:
+                    reason = str(error) if is_running else " ".join(self.log.copy())[-800:]
+                    raise EngineError(f"{self.process_name} has not started: {reason}") from error
+
+    def _apply_objects(self, client: Client, record: Record) -> None:
+        """Apply the objects that changed. A failure blocks only the objects of the same name."""
+        desired, digests = self.desired, record["digests"]
+        errors: dict[str, str] = {}
+        keys = set()
+
+        def attempt(name: str, action: Callable[[], None]) -> bool:
+            try:
+                if name not in errors:
+                    action()
+            except EngineError as error:
+                errors[name] = f"{name}: {error}"
+            return name not in errors
+
+        def ensure(name: str, aspect: str, action: Callable[..., None], *arguments: Any) -> None:
+            key = digest(name, aspect)
+            keys.add(key)
+            value = digest(desired["instance_id"], arguments, inputs.get(name))
+            if digests.get(key) != value and attempt(name, partial(action, client, *arguments)):
+                digests[key] = value
+                changed.add(name)
+
+        changed: set[str] = set()
+        inputs = {
+            "system users": [desired["replication_password"]],
+            "root": [desired["root_enabled"], desired["root_password"]],
+        }
+        ensure("system users", "", self.set_system_users)
+        ensure("root", "", self.set_root)
+        for tombstone in desired["tombstones"]:
+            name = f"{tombstone['kind']} {tombstone['name']}"
+            if tombstone["id"] in record["tombstones"]:
+                continue
+            if attempt(name, partial(self.apply_tombstone, client, tombstone)):
+                for aspect in ("", f"password {tombstone['host']}", f"grants {tombstone['host']}"):
+                    digests.pop(digest(name, aspect), None)
+                record["tombstones"].append(tombstone["id"])
+                self._save(record)
+            elif tombstone["new_name"]:
+                errors[f"user {tombstone['new_name']}"] = errors[name]
+        for database in desired["databases"]:
+            ensure(f"database {database['name']}", "", self.create_database, database)
+        for user in desired["users"]:
+            name, host, grants = f"user {user['name']}", user["host"], user["databases"]
+            if (password := user["password"]) is not None:
+                ensure(name, f"password {host}", self.set_password, user["name"], host, password)
+            if grants is not None:
+                if any(f"database {database}" in changed for database in grants):
+                    digests.pop(digest(name, f"grants {host}"), None)
+                ensure(name, f"grants {host}", self.set_grants, user["name"], host, grants)
+        record["digests"] = {key: value for key, value in digests.items() if key in keys}
+        if errors:
+            raise EngineError("Could not apply " + "; ".join(errors.values())[:800])
