@@ -61,6 +61,13 @@ _MARIADB_COLLATIONS = {
         "latin1": ("swedish_ci", "general_ci", "general_cs", "german1_ci", "spanish_ci", "bin"),
     }.items()
 }
+_COLLATION = _string(
+    "|".join(
+        collation
+        for charset in ("utf8mb4", "utf8mb3", "utf8", "latin1", "ascii")
+        for collation in _MARIADB_COLLATIONS[charset]
+    )
+)
 _SQL_MODE = (
     "(ANSI|ANSI_QUOTES|ALLOW_INVALID_DATES|ERROR_FOR_DIVISION_BY_ZERO|IGNORE_SPACE|TRADITIONAL"
     "|NO_AUTO_CREATE_USER|NO_AUTO_VALUE_ON_ZERO|NO_BACKSLASH_ESCAPES|NO_ENGINE_SUBSTITUTION"
@@ -130,6 +137,8 @@ MARIADB = Datastore(
         "auto_increment_offset": _integer(1, 65535),
         "autocommit": _BOOLEAN,
         "character_set_server": _string("utf8mb4|utf8mb3|utf8|latin1|ascii"),
+        "collation_database": _COLLATION,
+        "collation_server": _COLLATION,
         "connect_timeout": _integer(2, 31536000),
         "group_concat_max_len": _integer(4, GIB),
         "innodb_buffer_pool_size": _integer(8 * MIB, TIB, restart=True),

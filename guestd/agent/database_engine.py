@@ -18,7 +18,7 @@ import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, TypedDict, cast
@@ -90,6 +90,7 @@ class DatabaseEngine(ABC):
         self.needs_restart = False
         self._lock = threading.RLock()
         self._process: subprocess.Popen[str] | None = None
+        self._probe_session: tuple[object, Client] | None = None
         self._role: Role | None = None
         self._may_be_writable = False
         self._restart_count = 0
@@ -174,8 +175,7 @@ class DatabaseEngine(ABC):
             return {"healthy": False, "error": "The engine is not running."}
         state: ObservedState
         try:
-            with self.connect(OBSERVE_TIMEOUT_S) as client:
-                state = self.inspect(client)
+            state = self._probe()
             state["is_truncated"] = _truncate(state["databases"]) | _truncate(state["users"])
             state.update({"healthy": True, "role": role})
         except (EngineError, OSError) as error:
@@ -188,6 +188,22 @@ class DatabaseEngine(ABC):
     def stop(self) -> None:
         self._is_stopping = True
         self._stop_server()
+
+    def _probe(self) -> ObservedState:
+        """Inspect the server in a persistent session, because a new one costs a process."""
+        process, client = self._probe_session or (None, None)
+        self._probe_session = None
+        with ExitStack() as cleanup:
+            if client:
+                cleanup.enter_context(client)
+            if client is None or process is not self._process:
+                cleanup.close()
+                process, client = self._process, self.connect(OBSERVE_TIMEOUT_S)
+                cleanup.enter_context(client)
+            state = self.inspect(client)
+            cleanup.pop_all()
+        self._probe_session = process, client
+        return state
 
     def _recover(self) -> None:
         """Restart a server that has exited, and retry until it runs."""
@@ -241,12 +257,10 @@ class DatabaseEngine(ABC):
         if RECORD_FILE.exists():
             record = json.loads(RECORD_FILE.read_text())
         self._may_be_writable |= desired["role"] == "primary"
-        was_running = self._is_running()
-        if not was_running:
+        if not self._is_running():
             self._start_server(record)
         self._wait_for_server()
-        if was_running:
-            self.reconfigure(has_new_tls=any(changes))
+        self.reconfigure(has_new_tls=any(changes))
         with self.connect() as client:
             self.assume_role(client)
             self._role = desired["role"]

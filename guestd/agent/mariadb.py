@@ -40,6 +40,7 @@ LOG_FILE_OPTION = "--innodb-log-file-size=64M"
 RESTART_SETTINGS = frozenset(
     {"innodb_buffer_pool_size", "innodb_log_buffer_size", "innodb_open_files", "performance_schema"}
 )
+SERVER_CHARSET_SETTINGS = ("character_set_server", "collation_server")
 # Root has no global write privilege, CREATE USER or GRANT OPTION: each would let it take over the
 # superuser. MariaDB uses only the most specific database grant, so the first ones restrict the
 # last. The prefix #mysql50# is an alias for a database's directory.
@@ -129,7 +130,10 @@ class MariaDB(DatabaseEngine):
         for path in (*log.glob("relay*"), *RUN_DIRECTORY.glob("*.info")):
             path.unlink()
         self._source = None
-        self._active_settings = self._settings()
+        # A collation that contradicts the character set would prevent the start.
+        self._active_settings = {
+            name: value for name, value in self._settings().items() if "collation" not in name
+        }
         settings = self._active_settings | {
             "datadir": f"{self.directory}/data",
             "tmpdir": f"{self.directory}/tmp",
@@ -164,6 +168,10 @@ class MariaDB(DatabaseEngine):
 
     def reconfigure(self, *, has_new_tls: bool) -> None:
         settings, active = self._settings(), self._active_settings
+        # Each of these changes the other, so both are set again, the collation last.
+        if any(settings.get(name) != active.get(name) for name in SERVER_CHARSET_SETTINGS):
+            for name in SERVER_CHARSET_SETTINGS:
+                active.pop(name, None)
         with self.connect() as client:
             if has_new_tls:
                 client.query("FLUSH LOCAL SSL")
@@ -286,7 +294,9 @@ class MariaDB(DatabaseEngine):
             state["replication"] = (
                 "streaming" if threads == {"Yes"} else "failed" if "No" in threads else "connecting"
             )
-            state["replication_error"] = (replica["Last_SQL_Error"] or replica["Last_IO_Error"])[:500]
+            state["replication_error"] = (replica["Last_SQL_Error"] or replica["Last_IO_Error"])[
+                :500
+            ]
         return state
 
 

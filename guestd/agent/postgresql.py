@@ -296,8 +296,8 @@ class PostgreSQL(DatabaseEngine):
         if status["is_paused"] == "t":
             self.needs_restart = True
         users = client.query(
-            f"{GRANTS_QUERY} WHERE rolcanlogin AND rolname NOT IN"
-            f" ('postgres', '{ROOT_USER}', '{REPLICATION_USER}') ORDER BY 1, 3 LIMIT {LIST_ROWS_MAX}"
+            f"{GRANTS_QUERY} WHERE rolcanlogin AND rolname NOT IN ('postgres', '{ROOT_USER}',"
+            f" '{REPLICATION_USER}') ORDER BY 1, 3 LIMIT {LIST_ROWS_MAX}"
         )
         state: ObservedState = {
             "version": status["version"].split()[0],

@@ -10,6 +10,7 @@ from __future__ import annotations
 import socket
 import struct
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Self
 
@@ -32,7 +33,11 @@ class Client:
         return self
 
     def __exit__(self, *_: object) -> None:
-        with self._stream:
+        self.close()
+
+    def close(self) -> None:
+        """End the session, which the server may already have ended."""
+        with suppress(OSError), self._stream:
             self._quit()
 
     def query(self, statement: str) -> list[Row]:

@@ -128,6 +128,10 @@ TARGETS = {
         "Real guests: Debian on a volume, with a config drive",
         "system/test_cloud_image.py::*[config-drive]",
     ),
+    "database-engines": Target(
+        "The agent's engines with real PostgreSQL and MariaDB, in namespaces",
+        "system/test_database_engines.py",
+    ),
     "tempest-api": Target(
         "Tempest's API suites",
         """api/test_tempest.py api/test_tempest_compute.py api/test_tempest_image.py

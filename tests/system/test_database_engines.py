@@ -1,0 +1,316 @@
+"""The agent's engines with real PostgreSQL and MariaDB servers."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from databased.datastores import DATASTORES, Parameter
+from guestd.agent.database_state import ObservedState
+from tests.support.engine_cloud import until
+from tests.support.engine_lab import ENVIRONMENT, ROOT_PASSWORD, ApplyError, Guest, Lab, run
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.skipif(os.geteuid() != 0, reason="namespaces and loop devices need root"),
+]
+
+ESCALATIONS = {
+    "postgresql": [
+        "COPY (SELECT 1) TO PROGRAM 'true'",
+        "COPY (SELECT 1) TO '/tmp/file'",
+        "SELECT pg_read_file('/run/database/key.pem')",
+        "SELECT lo_import('/etc/passwd')",
+        "GRANT pg_execute_server_program TO root",
+        "CREATE ROLE x IN ROLE pg_read_server_files",
+        "CREATE ROLE x SUPERUSER",
+        "CREATE ROLE x REPLICATION",
+        "ALTER ROLE postgres PASSWORD 'x'",
+        "ALTER ROLE ringstack_replication PASSWORD 'x'",
+        "ALTER SYSTEM SET archive_command = 'true'",
+        "ALTER DATABASE app SET session_preload_libraries = 'x'",
+        "CREATE EXTENSION file_fdw",
+        "CREATE FUNCTION f() RETURNS int AS 'libc.so.6', 'getpid' LANGUAGE c",
+        "SELECT pg_promote()",
+    ],
+    "mariadb": [
+        "SELECT 1 INTO OUTFILE '/tmp/file'",
+        "LOAD DATA INFILE '/etc/passwd' INTO TABLE t",
+        "CREATE TABLE d (id int) DATA DIRECTORY '/tmp'",
+        "UPDATE mysql.global_priv SET priv = priv",
+        "UPDATE `#mysql50#mysql`.global_priv SET priv = priv",
+        "DROP DATABASE `#mysql50#mysql`",
+        "CREATE TABLE sys.x (id int)",
+        "CREATE VIEW v AS SELECT * FROM mysql.db; DELETE FROM v",
+        "RENAME USER root@localhost TO x@'%'",
+        "SET PASSWORD FOR root@localhost = PASSWORD('x')",
+        "GRANT ALL ON `m%`.* TO root@'%'",
+        "CREATE DEFINER = root@localhost PROCEDURE p() SELECT 1",
+        "INSTALL SONAME 'ha_archive'",
+        "CREATE FUNCTION f RETURNS INTEGER SONAME 'x.so'",
+        "SET GLOBAL general_log_file = '/tmp/file'",
+        "SET GLOBAL read_only = 0",
+        "SET sql_log_bin = 0",
+        "SET gtid_domain_id = 1",
+    ],
+}
+
+
+def database(name: str, character_set: str = "", collate: str = "") -> dict[str, str]:
+    return {"name": name, "character_set": character_set, "collate": collate}
+
+
+def user(name: str, password: str | None, *databases: str) -> dict[str, Any]:
+    return {"name": name, "host": "%", "password": password, "databases": list(databases)}
+
+
+def tombstone(kind: str, name: str, new_name: str = "") -> dict[str, str]:
+    names = {"name": name, "host": "%", "new_name": new_name, "new_host": "%"}
+    return {"id": f"{kind} {name}", "kind": kind, **names}
+
+
+@pytest.fixture(params=list(DATASTORES))
+def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Lab]:
+    with contextlib.closing(Lab(request.param, tmp_path)) as lab:
+        yield lab
+
+
+@pytest.fixture
+def primary(lab: Lab) -> Guest:
+    guest = Guest(lab)
+    observed = guest.apply(databases=[database("app")])
+    assert msgspec.convert(
+        observed, ObservedState
+    ).keys() == ObservedState.__annotations__.keys() - {"error"}
+    guest.sql("CREATE TABLE t (id int PRIMARY KEY)")
+    return guest
+
+
+@contextlib.contextmanager
+def writing(guest: Guest, first: int = 1) -> Iterator[Callable[[], int]]:
+    """Insert consecutive rows. The function returns the last acknowledged one."""
+    script, output = (guest.volume.with_name(name) for name in ("script", "acknowledged"))
+    rows = range(first, first + 200000)
+    script.write_text("".join(f"INSERT INTO t VALUES ({row}); SELECT {row};\n" for row in rows))
+    with script.open() as stdin, output.open("w") as stdout:
+        command = guest.client()
+        process = subprocess.Popen(command, stdin=stdin, stdout=stdout, env=ENVIRONMENT)
+
+    def acknowledged() -> int:
+        return max(map(int, output.read_text().split()), default=0)
+
+    until(lambda: acknowledged() > first + 20, "the first commits")
+    yield acknowledged
+    process.wait(30)
+
+
+def row_count(guest: Guest) -> int:
+    return int(guest.sql("SELECT count(*) FROM t"))
+
+
+def add_replica(primary: Guest) -> Guest:
+    replica_id = f"guest{len(primary.lab.guests) + 1}"
+    primary.apply(replica_ids=[*primary.desired["replica_ids"], replica_id])
+    replica = Guest(primary.lab, primary)
+    replica.follow(primary)
+    return replica
+
+
+def test_users_and_databases(primary: Guest) -> None:
+    password = "a'\"`\\; \\! touch /tmp/x --"
+    name, other = "o'\"`\\!;--", "mysq_"
+    observed = primary.apply(
+        databases=[database("app"), database(other), database(name)],
+        users=[user("ann", password, other), user(name, "pässword", name)],
+    )
+    assert set(observed["databases"]) == {"app", other, name}
+    assert {"name": "ann", "host": "%", "databases": [other]} in observed["users"]
+    primary.sql("SELECT 1", name, "pässword", name)
+    primary.sql("CREATE TABLE a (id int); INSERT INTO a VALUES (7)", "ann", password, other)
+    for forbidden in ("app", "mysql"):
+        primary.rejection("SELECT 1", "ann", password, forbidden)
+
+    primary.apply(users=[user("bob", None, "app")], tombstones=[tombstone("user", "ann", "bob")])
+    primary.sql("SELECT 1", "bob", password, "app")
+    primary.rejection("SELECT 1", "bob", password, other)
+    primary.apply(users=[user("bob", "new", "app", "absent")])
+    primary.rejection("SELECT 1", "bob", password, "app")
+    primary.sql("SELECT 1", "bob", "new", "app")
+
+    observed = primary.apply(databases=[], users=[])
+    assert (len(observed["databases"]), len(observed["users"])) == (3, 2)
+    deletions = [tombstone("user", "bob"), tombstone("user", name), tombstone("database", name)]
+    observed = primary.apply(tombstones=deletions)
+    assert (observed["databases"], observed["users"]) == (["app", other], [])
+    assert primary.sql("SELECT id FROM a", "root", ROOT_PASSWORD, other) == "7"
+
+    # A tombstone runs once, also across a power cut.
+    primary.apply(
+        tombstones=[tombstone("database", other)],
+        databases=[database(other)],
+        users=[user("eve", "x", other)],
+    )
+    primary.sql("CREATE TABLE a (id int); INSERT INTO a VALUES (8)", "eve", "x", other)
+    primary.cut_power()
+    primary.boot()
+    primary.apply()
+    assert primary.sql("SELECT id FROM a", "eve", "x", other) == "8"
+
+
+def test_root_is_restricted(primary: Guest) -> None:
+    for statement in ESCALATIONS[primary.lab.engine]:
+        error = primary.rejection(statement)
+        assert re.search("denied|must be superuser|lack rights|Incorrect database", error), error
+    primary.sql("CREATE DATABASE extra")
+    primary.sql("CREATE TABLE x (id int)", "root", ROOT_PASSWORD, "extra")
+    observed = primary.apply(root_enabled=False)
+    assert "extra" in observed["databases"]
+    assert not observed["root_enabled"]
+    primary.rejection("SELECT 1")
+    assert primary.apply(root_enabled=True, root_password="other")["root_enabled"]
+    primary.sql("".join(f"CREATE DATABASE {'d' * 60}{n};" for n in range(3)), "root", "other")
+    observed = primary.apply(users=[user(f"{'u' * 60}{n}", "x") for n in range(150)])
+    assert observed["is_truncated"]
+    assert len(json.dumps(observed)) < 32 * 1024
+
+
+def sample(name: str, parameter: Parameter) -> object:
+    strings = {
+        "default_transaction_isolation": "serializable",
+        "transaction_isolation": "SERIALIZABLE",
+        "character_set_server": "utf8",
+        "sql_mode": "ANSI,NO_BACKSLASH_ESCAPES",
+    }
+    if parameter.type == "string":
+        return strings.get(name, "latin1_swedish_ci")
+    return True if parameter.type == "boolean" else parameter.minimum
+
+
+def test_settings_and_collations(primary: Guest) -> None:
+    datastore = DATASTORES[primary.lab.engine]
+    is_mariadb = datastore.name == "mariadb"
+    show = "SELECT @@max_connections" if is_mariadb else "SHOW max_connections"
+    default = primary.sql(show)
+    assert primary.apply(settings={"max_connections": 55})["restart_required"] != is_mariadb
+    assert primary.sql(show) == ("55" if is_mariadb else default)
+    assert not primary.apply(restart_count=1)["restart_required"]
+    assert primary.sql(show) == "55"
+    for name, parameter in datastore.parameters.items():
+        value = sample(name, parameter)
+        if value != 0 or not parameter.restart_required:  # Zero is a default.
+            observed = primary.apply(settings={"max_connections": 55, name: value})
+            assert observed["restart_required"] == parameter.restart_required, name
+    settings = {name: sample(name, value) for name, value in datastore.parameters.items()}
+    assert not primary.apply(settings=settings, restart_count=2)["restart_required"]
+    if is_mariadb:
+        assert primary.sql("SELECT @@collation_server") == "latin1_swedish_ci"
+    assert primary.apply(settings={})["restart_required"]
+    primary.apply(restart_count=3, tls=primary.lab.tls(primary.address))
+    assert primary.sql(show) == default
+    pairs = [(name, item) for name, items in datastore.collations.items() for item in items]
+    observed = primary.apply(databases=[database("-".join(pair), *pair) for pair in pairs])
+    assert len(observed["databases"]) == len(pairs) + 1
+
+
+def test_volume_grows_and_is_never_formatted_again(primary: Guest) -> None:
+    primary.sql("INSERT INTO t VALUES (1)")
+    with pytest.raises(ApplyError, match="has not reached 2 GiB"):
+        primary.apply(volume_gb=2)
+    run("truncate", "--size=2G", primary.volume)
+    primary.shell("losetup --set-capacity /dev/vdb")
+    assert primary.apply()["volume_total_bytes"] > 1.8 * 2**30
+    primary.shell("kill -KILL $(cat /run/database.pid)")
+    until(lambda: not primary.call("observe")["healthy"], "the report of the crash")
+    until(lambda: primary.call("observe")["healthy"], "the automatic restart")
+    assert row_count(primary) == 1
+    primary.call("stop")
+    primary.cut_power()
+    with primary.volume.open("r+b") as volume:
+        volume.seek(1080)  # The superblock's magic number.
+        volume.write(b"\0\0")
+    primary.boot()
+    with pytest.raises(ApplyError, match="mount exited"):
+        primary.apply(is_new_volume=True)
+    blank = Guest(primary.lab)
+    with pytest.raises(ApplyError, match="mount exited"):
+        blank.apply(is_new_volume=False)
+    assert blank.volume.stat().st_blocks == 0
+
+
+def test_branch_has_every_commit_and_a_new_identity(primary: Guest) -> None:
+    replica = add_replica(primary)
+    with writing(primary) as acknowledged:
+        before = acknowledged()
+        branch = Guest(primary.lab, primary)
+        primary.cut_power()
+    assert branch.apply()["writable"]
+    assert row_count(branch) >= before
+    assert branch.shell("find /data -path '*pg_replslot/*'") == ""
+    primary.boot()
+    primary.apply()
+    assert row_count(primary) >= acknowledged()
+    replica.catch_up(primary)
+    for guest, secret in ((primary, "key.pem"), (replica, "key.pem")):
+        assert guest.shell(f"grep -rlF $(sed -n 2p /run/database/{secret}) /data || true") == ""
+
+    second_branch = Guest(primary.lab, replica)
+    assert second_branch.apply()["replication"] == ""
+    primary.sql("INSERT INTO t VALUES (-1)")
+    second_branch.sql("INSERT INTO t VALUES (-1)")
+    replica.apply(source_address=branch.address)
+    until(
+        lambda: re.search("denied|authentication", replica.call("observe")["replication_error"]),
+        "the rejection of the source's replication password",
+    )
+
+
+def test_promotion_loses_no_commit_and_has_one_writer(primary: Guest) -> None:
+    with writing(primary) as acknowledged:
+        candidate, other = add_replica(primary), add_replica(primary)
+        # A pending lower limit must not prevent the start as a standby.
+        fenced = primary.apply(role="fenced", settings={"max_connections": 50})
+    assert (fenced["role"], fenced["writable"]) == ("fenced", False)
+    primary.cut_power()
+    primary.boot()
+    assert not primary.call("observe")["healthy"]
+    assert primary.apply()["position"] == fenced["position"]
+    for guest in (primary, candidate):
+        guest.rejection("SET SESSION TRANSACTION READ WRITE; INSERT INTO t VALUES (-1)")
+        guest.rejection("START TRANSACTION READ WRITE; INSERT INTO t VALUES (-1)")
+    for replica in (candidate, other):
+        replica.catch_up(primary)
+    observed = candidate.apply(
+        role="primary", source_address="", replica_ids=[primary.id, other.id]
+    )
+    assert observed["writable"]
+    count = row_count(candidate)
+    assert count >= acknowledged()
+    candidate.sql("INSERT INTO t VALUES (-1)")
+    for replica in (primary, other):
+        replica.follow(candidate)
+        until(lambda guest=replica: row_count(guest) == count + 1, "the new row")  # type: ignore[misc]
+        replica.rejection("INSERT INTO t VALUES (-2)")
+
+    # Replicas continue after their primary raises a limit, and after a cancelled promotion.
+    candidate.apply(settings={"max_connections": 200}, role="fenced")
+    candidate.apply(role="primary", restart_count=1)
+    candidate.apply(restart_count=2)
+    candidate.sql("INSERT INTO t VALUES (-2)")
+    until(
+        lambda: other.call("observe") and other.attempt("SELECT min(id) FROM t").stdout == "-2\n",
+        "the row after the restart",
+    )
+    assert other.apply(role="primary", source_address="", replication_password="new")["writable"]
+    candidate.apply(replica_ids=[primary.id])
+    for guest in (candidate, other):
+        guest.sql("INSERT INTO t VALUES (-3)")
