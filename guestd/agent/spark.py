@@ -25,7 +25,7 @@ from .spark_state import Credentials, SparkDesired, SparkObserved
 
 DIRECTORY = Path("/var/lib/spark")
 POLL_INTERVAL_S = 0.25
-REPORT_INTERVAL_S = 2
+COPY_INTERVAL_S = 2
 UPLOAD_INTERVAL_S = 15
 MASTER_TIMEOUT_S = 1200
 STOP_TIMEOUT_S = 10
@@ -208,13 +208,9 @@ class SparkEngine:
         _start_as_job(["/bin/sh", "-c", "kill -KILL -1"], stderr=subprocess.DEVNULL).wait()
 
     def _publish_output(self) -> None:
-        reported_size, upload_time = 0, time.monotonic()
-        while not self._ended.wait(REPORT_INTERVAL_S):
+        upload_time = time.monotonic()
+        while not self._ended.wait(COPY_INTERVAL_S):
             self._copy_executor_output()
-            size = sum(log.size for log in self._logs.values())
-            if size != reported_size and self._desired["role"] != "worker":
-                reported_size = size
-                self._machine.report_now()
             if self._desired["log_uri"] and time.monotonic() > upload_time + UPLOAD_INTERVAL_S:
                 self._upload_logs()
                 upload_time = time.monotonic()

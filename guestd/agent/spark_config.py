@@ -36,6 +36,8 @@ DEFAULTS = {
     ),
     "spark.sql.sources.commitProtocolClass": f"{_CLOUD}.PathOutputCommitProtocol",
     "spark.sql.parquet.output.committer.class": f"{_CLOUD}.BindingParquetOutputCommitter",
+    # The gateway relays 12 concurrent requests for a guest, including the agent's uploads.
+    "spark.hadoop.fs.s3a.connection.maximum": "10",
     "spark.network.timeout": "600s",
     "spark.executor.heartbeatInterval": "30s",
     "spark.scheduler.minRegisteredResourcesRatio": "1",

@@ -120,6 +120,13 @@ TARGETS = {
         "Real guests: an SDK in Debian reaches S3 through an instance profile",
         "system/test_instance_profile.py",
     ),
+    "spark": Target(
+        "Real Spark in namespaces: workers, failures, cancelling and `spark submit`",
+        "system/test_spark.py::TestNamespaces",
+    ),
+    "guests-spark": Target(
+        "Real guests: a Spark job", "system/test_spark.py::test_job_completes_in_a_real_guest"
+    ),
     "guests-debian": Target(
         "Real guests: Debian with cloud-init and the metadata service",
         "system/test_cloud_image.py::*[metadata-service]",
