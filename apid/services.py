@@ -96,6 +96,13 @@ SERVICES = (
         follows=True,
     ),
     ServiceEntry(
+        "database",
+        "databased",
+        requires=("managed-guests",),
+        version_table="database_version",
+        follows=True,
+    ),
+    ServiceEntry(
         "orchestration", "stackd", requires=("compute-api",), version_table="stack_version"
     ),
     ServiceEntry(

@@ -7,7 +7,7 @@ from functools import wraps
 from typing import Any, NamedTuple
 
 from core.api.call import ApiRequest
-from core.api.fault import Fault, bad_request
+from core.api.fault import Fault
 from core.api.microversion import Version
 from core.api.route import Handler, Route
 
@@ -17,7 +17,7 @@ class ProjectPaths(NamedTuple):
 
     Attributes:
         variable: The name of the path variable for the project ID.
-        mismatch_message: The message of the 400 fault for a project other than the token's.
+        mismatch_message: The message of the fault for a project other than the token's.
         caller_variables: The attributes of the caller that policy rules can read as variables.
     """
 
@@ -25,6 +25,7 @@ class ProjectPaths(NamedTuple):
     variable: str
     mismatch_message: str
     caller_variables: tuple[str, ...] = ("project_id",)
+    mismatch_status: int = 400
 
     def mount(self, routes: Iterable[Route], *, until: Version | None = None) -> list[Route]:
         """Return both forms of each route. They respond with 404 after microversion `until`."""
@@ -40,7 +41,7 @@ class ProjectPaths(NamedTuple):
             token_project = call.identity.project_id
             url_project = call.variables.pop(self.variable, token_project)
             if token_project not in {url_project, url_project.replace("-", "")}:
-                raise bad_request(self.mismatch_message)
+                raise Fault(self.mismatch_status, self.mismatch_message)
             for name in self.caller_variables:
                 call.variables[name] = getattr(call.identity, name)
             if until is not None and call.microversion > until:

@@ -1,0 +1,1 @@
+"""The routes, request bodies and views of the Database API."""
