@@ -177,7 +177,8 @@ def submit(file: Path, arguments: tuple[str, ...], **options: Any) -> None:
         raise click.ClickException(str(error)) from error
     _note(f"logs: {output['logUri']}")
     if output["state"] != "SUCCESS":
-        sys.exit(130 if output["state"] == "CANCELLED" else output.get("exitCode") or 1)
+        status = re.match(r"Job failed\. ExitCode: ([1-9][0-9]*)", output["stateDetails"])
+        sys.exit(130 if output["state"] == "CANCELLED" else int(status[1]) if status else 1)
 
 
 def _start(
