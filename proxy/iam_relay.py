@@ -1,4 +1,4 @@
-"""Relay of IAM, STS and EC2 requests from the object store to the API process.
+"""Relay of IAM, STS, EC2 and EMR Serverless requests from the object store to the API process.
 
 Most S3 clients use a single endpoint for all services. The relay makes no authorization decisions.
 The signature covers the host and path that the client used, so both are forwarded with the request.
@@ -9,6 +9,8 @@ from __future__ import annotations
 from typing import Protocol
 from xml.sax.saxutils import escape
 
+import msgspec
+
 from core.errors import Refused, Unavailable
 from core.http.client import Reply
 from core.http.message import with_retry_after
@@ -16,15 +18,19 @@ from core.http.origin import ORIGIN, Origin
 from core.http.server import Request, Response
 
 SERVICES = {f"/{name}/aws4_request".encode(): name for name in ("iam", "sts", "ec2")}
+EMR = "emr-serverless"  # A REST API, so its requests have any method and path.
+EMR_SCOPE = f"/{EMR}/aws4_request".encode()
 FORM_BYTES_MAX = 256 * 1024
 _DROPPED_HEADERS = frozenset({"connection", "content-length", "date", "transfer-encoding"})
 
 
 def service_of(request: Request) -> str:
-    """Return "iam", "sts" or "ec2" if a request is signed for that service, otherwise ""."""
+    """Return the relayed service for which a request is signed, such as "iam", otherwise ""."""
+    authorization = request.headers.get(b"authorization", b"")
+    if EMR_SCOPE in authorization and request.path.startswith("/"):
+        return EMR
     if request.method != "POST" or request.path != "/":
         return ""
-    authorization = request.headers.get(b"authorization", b"")
     return next((name for scope, name in SERVICES.items() if scope in authorization), "")
 
 
@@ -54,9 +60,11 @@ class IamRelay:
         }
         host = headers.get("host", "")
         headers[ORIGIN] = Origin(request.scheme, request.peer, host, request.path).encoded
-        path = f"/{service_of(request)}/"
+        service = service_of(request)
+        query = f"?{request.query}" if service == EMR and request.query else ""
+        path = f"/{service}{request.path}{query}"
         try:
-            reply = await self._api.call("POST", path, body, headers=headers)
+            reply = await self._api.call(request.method, path, body, headers=headers)
         except Unavailable as error:
             return _error_response(request, 503, "ServiceUnavailable", error.message)
         response_headers = [
@@ -66,6 +74,11 @@ class IamRelay:
 
 
 def _error_response(request: Request, status: int, code: str, message: str) -> Response:
+    if service_of(request) == EMR:
+        headers = [("Content-Type", "application/json"), ("x-amzn-ErrorType", code)]
+        return with_retry_after(
+            Response(status, headers, msgspec.json.encode({"message": message}))
+        )
     error = f"<Type>Receiver</Type><Code>{code}</Code><Message>{escape(message)}</Message>"
     body = f"<ErrorResponse><Error>{error}</Error></ErrorResponse>"
     if service_of(request) == "ec2":

@@ -41,6 +41,7 @@ class Session(msgspec.Struct, array_like=True, frozen=True):
         policy: The session policy, which limits the role's permissions, or "" for no limit.
         owner_id: The user of the key `parent`, or the service principal of the grant. Older
             releases neither write nor check this field.
+        added_policy: Permissions that a service adds to those of the role, or "".
     """
 
     secret: str
@@ -50,6 +51,7 @@ class Session(msgspec.Struct, array_like=True, frozen=True):
     name: str = ""
     policy: str = ""
     owner_id: str = ""
+    added_policy: str = ""
 
 
 class IssuedSession(NamedTuple):
@@ -68,6 +70,7 @@ def issue_session(
     role_id: str = "",
     name: str = "",
     policy: str = "",
+    added_policy: str = "",
 ) -> IssuedSession:
     """Create a session that lasts `seconds`, but not beyond the expiry of the `signer`."""
     end_us = service.now_us() + seconds * SECOND_US
@@ -76,18 +79,27 @@ def issue_session(
     secret = base64.b64encode(random(30)).decode()
     end_us = min(end_us, signer.ends_us or end_us)
     parent, owner_id = signer.identity.access_key, (signer.parent or signer.identity).user_id
-    session = Session(secret, parent, end_us, role_id, name, policy, owner_id)
+    session = Session(secret, parent, end_us, role_id, name, policy, owner_id, added_policy)
     blob = msgspec.json.encode(session).decode()
     ciphertext = service.vault.encrypt(_vault_name(access), blob)
     return IssuedSession(access, base64.b64encode(ciphertext).decode(), session)
 
 
 def issue_service_session(
-    service: Service, principal: str, grant: str, role_id: str, name: str, seconds: int
+    service: Service,
+    principal: str,
+    grant: str,
+    role_id: str,
+    name: str,
+    seconds: int,
+    *,
+    added_policy: str = "",
 ) -> IssuedSession:
     """Create a role session named `name` for a service principal such as `ec2.amazonaws.com`."""
     signer = KeyReply("", Identity(user_id=principal, access_key=grant))
-    return issue_session(service, signer, seconds, role_id=role_id, name=name)
+    return issue_session(
+        service, signer, seconds, role_id=role_id, name=name, added_policy=added_policy
+    )
 
 
 def decrypt_session(vault: Vault, access: str, token: str) -> Session | None:

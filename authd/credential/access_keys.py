@@ -199,7 +199,8 @@ async def _lookup_role_session(
         identity = await _iam_identity(service, db, role, f"{role['name']}/{session.name}")
         if identity is None:
             return None
-        policy_sets: tuple[tuple[str, ...], ...] = (await policies.get_documents(db, role),)
+        added = (session.added_policy,) if session.added_policy else ()
+        policy_sets = ((*await policies.get_documents(db, role), *added),)
         number = await numbers.get_number(db, role["project_id"])
     return KeyReply(
         session.secret,

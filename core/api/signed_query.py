@@ -1,4 +1,4 @@
-"""Authentication of AWS Query API requests, which are signed with Signature Version 4.
+"""Authentication of AWS Query and REST requests, which are signed with Signature Version 4.
 
 A client that knows only the object store's address sends its request there. The proxy relays it
 over the internal connection (`proxy.iam_relay`). The signature then covers the request as the
@@ -11,6 +11,7 @@ import hashlib
 from collections.abc import Callable, Mapping, Sequence
 
 from core.api.app import SIGNER, Authenticate
+from core.api.query import Query
 from core.api.query_protocol import FORM, QueryFault, form_of
 from core.auth import ec2_signature
 from core.auth.identity import Identity
@@ -23,6 +24,7 @@ from core.observability.request_scope import ACTOR, FAILED, SOURCE, actor_of
 from core.rpc.service_server import caller_of
 
 FORM_BYTES_MAX = 256 * 1024
+BODY = "signed_body"  # Request context key for the body of a REST request.
 CONTEXT = "context"  # Request context key for the values used by policy conditions.
 
 
@@ -33,6 +35,7 @@ def signed_query_authenticator(
     scope: str | None,
     form_bytes_max: int = FORM_BYTES_MAX,
     by_token: Authenticate | None = None,
+    is_rest: bool = False,
 ) -> Authenticate:
     """Return an authenticator that verifies a request's signature and parses its parameters.
 
@@ -46,11 +49,15 @@ def signed_query_authenticator(
         scope: The service that the signature must be scoped to. None accepts any except S3.
         form_bytes_max: The maximum size of the body.
         by_token: The authenticator for unsigned requests. If None, they are rejected.
+        is_rest: Whether the API uses a REST protocol. `BODY` is then stored instead of `FORM`.
     """
 
     async def read_form(request: Request) -> bytes:
         body = await request.body.read_all(form_bytes_max)
-        request.context[FORM] = form_of(request, body)
+        if is_rest:
+            request.context[BODY] = body
+        else:
+            request.context[FORM] = form_of(request, body)
         return body
 
     async def authenticate(request: Request) -> Identity | None:
@@ -58,7 +65,8 @@ def signed_query_authenticator(
         request.context[SOURCE] = origin.peer
         authorization = request.header("authorization") or ""
         if not authorization.startswith(ALGORITHM):
-            if by_token is None:
+            # Without a token, a relayed request would get the identity of the proxy.
+            if by_token is None or request.header(ORIGIN) is not None:
                 text = "Request is missing Authentication Token"
                 raise QueryFault("MissingAuthenticationToken", text, 403)
             identity = await by_token(request)
@@ -86,9 +94,10 @@ def signed_query_authenticator(
             origin.host,
             request.method,
             origin.path,
-            request.context[FORM],
+            request.context.get(FORM, {}),
             {**headers, "host": origin.host},
             hashlib.sha256(body).hexdigest(),
+            Query(request.query).fields if is_rest else None,
         )
         try:
             ec2_signature.verify(signed_request, signer.secret, now_us() // 1_000_000)

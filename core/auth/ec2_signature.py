@@ -12,9 +12,10 @@ from __future__ import annotations
 import base64
 import hmac
 from calendar import timegm
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
+from urllib.parse import quote
 
 from core.auth import sigv4
 from core.auth.sigv4 import ALGORITHM, SKEW_MAX_S
@@ -22,7 +23,10 @@ from core.errors import Refused
 
 
 class SignedRequest(NamedTuple):
-    """A service's description of a signed request."""
+    """A service's description of a signed request.
+
+    `rest_query` has the query fields of a REST request, which may repeat and replace `params`.
+    """
 
     access: str
     signature: str
@@ -32,6 +36,7 @@ class SignedRequest(NamedTuple):
     params: Mapping[str, str]
     headers: Mapping[str, str]
     body_hash: str
+    rest_query: Sequence[tuple[str, str]] | None = None
 
 
 def verify(request: SignedRequest, secret: str, now_s: int) -> None:
@@ -125,10 +130,13 @@ def _verify_v4(request: SignedRequest, secret: str, now_s: int) -> None:
             "the signed headers omit the host header, or a signed header is missing"
         )
     verb = request.verb.upper()
+    path, query = request.path, "" if verb == "POST" else sigv4.canonical_query(params.items())
+    if request.rest_query is not None:  # Clients encode the encoded path again, except for S3.
+        path, query = quote(path, errors="replace"), sigv4.canonical_query(request.rest_query)
     canonical = sigv4.canonical_request(
         verb,
-        request.path.encode(),
-        "" if verb == "POST" else sigv4.canonical_query(params.items()),
+        path.encode(),
+        query,
         {name.encode(): headers[name].encode() for name in signed},
         ";".join(signed).encode(),
         request.body_hash,

@@ -24,15 +24,18 @@ ASSOCIATION = Kind("association", "iip-assoc", "InvalidAssociationID")
 RESULT = "IamInstanceProfileAssociation"
 
 
-async def may_pass_role(call: ApiRequest, account_number: str, role: MemberRow) -> bool:
+async def may_pass_role(
+    call: ApiRequest, account_number: str, role: MemberRow, rule: str = PASS_ROLE
+) -> bool:
     """Return True if the caller manages the project's roles, or may assume this one.
 
     Delegated and temporary credentials never qualify, because the instance would outlive them.
+    `rule` is the rule of the request's policy that allows passing any role.
     """
     identity, signer = call.identity, call.request.context.get(SIGNER)
     if identity.trust_id or identity.application_credential_id or (signer and signer.ends_us):
         return False
-    if call.is_allowed(PASS_ROLE):
+    if call.is_allowed(rule):
         return True
     if not role["trust"]:
         return False
