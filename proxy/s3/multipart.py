@@ -12,7 +12,16 @@ from collections.abc import AsyncIterator, Collection, Sequence
 from core.errors import NotFound, UnknownOutcome
 from core.http.server import Response
 from core.limits import LISTING_LIMIT_MAX
-from proxy.s3 import access, checksum, encryption, lock_enforcement, metadata, storage_class, upload
+from proxy.s3 import (
+    access,
+    checksum,
+    encryption,
+    lock_enforcement,
+    metadata,
+    storage_class,
+    upload,
+    upload_journal,
+)
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.copy import compute_checksum, source_headers, with_source
 from proxy.s3.errors import S3Error
@@ -74,9 +83,16 @@ async def create_upload(call: Call) -> Response:
             "x-amz-checksum-algorithm header.",
         )
     upload_id = call.env.random_bytes(upload.ID_DIGITS // 2).hex()
+    if grant := upload_journal.grant_of(call.identity):
+        await upload_journal.add_bucket(call.store, grant, call.account, call.bucket)
+        attributes[upload.GRANT] = grant
     draft = Draft(metadata.content_type(call.headers), attributes)
     where = call.name_of(upload.upload_name(call.key, upload_id), UPLOADS)
     upload_object = await call.store.put_object(where, empty_body(), lambda _: draft)
+    if grant and await upload_journal.read_open(call.store, grant) is None:
+        call.query = {"uploadId": upload_id}
+        await delete_upload(call, upload_object, ())
+        raise upload_journal.ended()
     response_headers += encryption.response_headers(call.store, upload_object.record)
     return xml_response(
         document(

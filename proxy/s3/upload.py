@@ -40,6 +40,7 @@ TYPE = "s3:upload-checksum-type"
 UPLOAD_ID = "s3:upload-id"
 INITIATOR_NAME = "s3:upload-initiator-name"
 INITIATOR_ARN = "s3:upload-initiator-arn"  # Only for IAM users and roles.
+GRANT = "s3:upload-grant"  # See `proxy.s3.upload_journal`.
 # URL-encoded. Also on the final object, for a retried completion.
 HEADERS = "s3:upload-headers"
 # Headers of CreateMultipartUpload that are condition keys. Parts cannot repeat them.
@@ -62,6 +63,7 @@ _UPLOAD_ATTRIBUTES = frozenset(
         INITIATOR_ATTRIBUTE,
         INITIATOR_NAME,
         INITIATOR_ARN,
+        GRANT,
     }
 )
 _HEX = frozenset("0123456789abcdef")

@@ -1,0 +1,69 @@
+"""The abort of the multipart uploads that a service's grant started."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from core.auth.identity import Identity
+from proxy.caller import AccessKey, IamAttributes
+from proxy.s3 import upload_journal
+from proxy.s3.upload_cleanup import abort_uploads_of
+from store.record import PARTS, ListQuery
+from tests.unit.proxy.harness import BUCKET, Harness, allow, completion_body, policy_document
+from tests.unit.proxy.test_authorisation import CALLERS, OWN
+
+GRANT = upload_journal.GRANT_PREFIX + "run"
+
+
+@pytest.fixture
+def site() -> Iterator[Harness]:
+    """A store with two sessions of one role, `run` and `sibling`, in another project."""
+    with asyncio.Runner() as runner:
+        site = Harness(runner)
+        iam = IamAttributes(((policy_document(allow("s3:*") | {"Resource": "*"}),),), "job")
+        for name in ("run", "sibling"):
+            grant = upload_journal.GRANT_PREFIX + name
+            verified = Identity(user_id="role", access_key=grant)
+            identity = CALLERS["other"]._replace(operator=False, verified=verified, iam=iam)
+            site.gate.keys[f"KEY{name}"] = AccessKey("secret", identity)
+            site.run(upload_journal.create(site.memory, grant))
+        assert site.set_policy({"Effect": "Allow", "Action": "s3:*"}).status in {200, 204}
+        site.rebuild_apis()
+        yield site
+
+
+def open_keys(site: Harness) -> list[str]:
+    return site.s3("GET", f"{BUCKET}?uploads").elements("Key")
+
+
+def test_only_the_unfinished_uploads_of_the_grant_are_aborted(site: Harness) -> None:
+    for who in ("owner", "sibling"):
+        site.start_upload(who, who=who)
+    unfinished, finished = (site.start_upload(key, who="run") for key in ("a", "b"))
+    assert site.s3("PUT", f"{unfinished}&partNumber=1", body=b"x", who="run").status == 200
+    part = site.s3("PUT", f"{finished}&partNumber=1", body=b"y", who="run")
+    assert site.s3("POST", finished, body=completion_body(part), who="run").status == 200
+    for _ in range(2):
+        site.run(abort_uploads_of(site.memory, site.env, GRANT))
+    assert open_keys(site) == ["owner", "sibling"]
+    assert not site.run(site.memory.list_objects(OWN, BUCKET, ListQuery(), space=PARTS)).rows
+    assert site.s3("GET", f"{BUCKET}/b", who="run").body == b"y"
+    assert site.s3("POST", f"{BUCKET}/late?uploads", who="run").status == 403
+
+
+def test_an_upload_that_starts_during_the_cleanup_is_aborted(
+    site: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    add_bucket = upload_journal.add_bucket
+
+    async def add_and_clean_up(*arguments: Any) -> None:
+        await add_bucket(*arguments)
+        await abort_uploads_of(site.memory, site.env, GRANT)
+
+    monkeypatch.setattr(upload_journal, "add_bucket", add_and_clean_up)
+    assert site.s3("POST", f"{BUCKET}/a?uploads", who="run").status == 403
+    assert open_keys(site) == []
