@@ -103,6 +103,13 @@ SERVICES = (
         follows=True,
     ),
     ServiceEntry(
+        "data-processing",
+        "sparkd",
+        requires=("managed-guests",),
+        version_table="spark_version",
+        follows=True,
+    ),
+    ServiceEntry(
         "orchestration", "stackd", requires=("compute-api",), version_table="stack_version"
     ),
     ServiceEntry(

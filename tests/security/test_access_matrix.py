@@ -31,7 +31,16 @@ from tests.support.operate_harness import OperateHarness
 from tests.support.running_cloud import RunningCloud
 
 # APIs whose access rules have tests of their own. Every other API needs rows.
-WITHOUT_ROWS = {"cloudformation", "ec2", "iam", "sts", "metering", "metric", "prometheus"}
+WITHOUT_ROWS = {
+    "cloudformation",
+    "ec2",
+    "emr-serverless",
+    "iam",
+    "sts",
+    "metering",
+    "metric",
+    "prometheus",
+}
 READ_METHODS = {"GET", "HEAD"}
 # Matches a route that may duplicate another one with the project in its path.
 PROJECT_IN_PATH = re.compile(r"(/v[0-9.]+)/\{\w+\}")

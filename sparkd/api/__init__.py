@@ -1,0 +1,1 @@
+"""The EMR Serverless API. Reference: Amazon EMR Serverless API Reference, 2021-07-13."""

@@ -1,0 +1,113 @@
+"""The reconciler of job runs. It stores its progress only in rows, so any process can resume it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from core.api.fault import Fault
+from core.errors import Refused, Unavailable
+from core.sql import rows
+from core.sql.database import Connection
+from proxy.access.principal import ACCOUNT_PREFIX
+from proxy.s3 import upload_cleanup, upload_journal
+from sparkd import capacity
+from sparkd.decisions import Facts, Step, decide, failure
+from sparkd.service import Service
+from sparkd.steps import Transaction
+from sparkd.tables import (
+    HOLDS_SERVERS,
+    QUOTA,
+    RunRow,
+    application,
+    job_run,
+    size_of,
+    unfinished_runs,
+)
+
+log = logging.getLogger("ringstack.spark")
+
+STORE_TIMEOUT_S = 20.0  # An interrupted cleanup continues in the next pass.
+
+
+async def advance(service: Service, run_id: str, watched_since_us: int) -> bool:
+    """Perform the next step of a run in one transaction, and return False if there is none.
+
+    Raises:
+        Unavailable: The database or the object store is unavailable.
+    """
+    async with service.database.read() as db:
+        facts = await _read_facts(service, db, run_id, watched_since_us)
+    if facts is None or (step := decide(facts)) is None:
+        return False
+    try:
+        await _prepare_store(service, facts.run, step)
+        await _commit(service, facts, step, step)
+    except (Refused, Unavailable) as error:
+        # The start deadline limits the retries of `launch`. A queued run holds nothing.
+        is_retried = isinstance(error, Unavailable) and (
+            step.action != "admit" or facts.now_us < facts.run["deadline_us"]
+        )
+        if is_retried or step.action not in {"admit", "launch"}:
+            raise
+        log.warning("job run %s could not start: %s", run_id, error.message)
+        await _commit(service, facts, step, failure(f"The job could not start: {error.message}"))
+    return True
+
+
+async def _commit(service: Service, earlier: Facts, decided: Step, step: Step) -> None:
+    """Apply `step`, unless a request or another process has made the decision obsolete."""
+    async with service.database.shared_transaction() as db:
+        facts = await _read_facts(service, db, earlier.run["id"], earlier.watched_since_us)
+        if facts is not None and decide(facts) == decided:
+            await Transaction(service, db, facts, step).apply()
+
+
+async def _prepare_store(service: Service, run: RunRow, step: Step) -> None:
+    """Do the idempotent work in the object store that must precede a step."""
+    if (store := service.store) is None:
+        return
+    try:
+        async with asyncio.timeout(STORE_TIMEOUT_S):
+            if step.action == "admit":
+                await upload_journal.create(store, run["grant_id"])
+                if bucket := run["plan"]["default_log_bucket"]:
+                    account = ACCOUNT_PREFIX + run["project_id"]
+                    await store.create_container(account, bucket, policy=None, change={})
+            elif step.action == "abort_uploads":
+                await upload_cleanup.abort_uploads_of(store, service.env, run["grant_id"])
+    except TimeoutError:
+        raise Unavailable("Timeout", "the object store did not finish in time") from None
+
+
+async def _read_facts(
+    service: Service, db: Connection, run_id: str, watched_since_us: int
+) -> Facts | None:
+    run = await rows.by_id(db, job_run, run_id)
+    if run is None:
+        return None
+    guest_ids = [server["guest_id"] for server in run["plan"]["servers"][: run["launched_count"]]]
+    guests = await service.guests.get(db, guest_ids) if guest_ids else {}
+    obstacle = await _obstacle(db, run) if run["phase"] == "queued" and not run["outcome"] else ""
+    return Facts(run, guests, obstacle, service.now_us(), watched_since_us)
+
+
+async def _obstacle(db: Connection, run: RunRow) -> str:
+    """Return the reason why a queued run cannot start now, or ""."""
+    parent = await rows.by_id(db, application, run["application_id"])
+    assert parent is not None, "the runs of a deleted application have an outcome"
+    runs = await unfinished_runs(db, run["project_id"])
+    siblings = [other for other in runs if other["application_id"] == parent["id"]]
+    queue = [other for other in siblings if other["phase"] == "queued" and not other["outcome"]]
+    started = [other for other in siblings if other["phase"] in HOLDS_SERVERS]
+    if queue[0]["id"] != run["id"]:
+        return "Waiting for earlier job runs of the application."
+    if len(started) >= capacity.scheduler_setting(parent["settings"], "maxConcurrentRuns"):
+        return "Waiting because of the application's maxConcurrentRuns."
+    if exceeded := capacity.exceeded_capacity(parent["settings"], size_of(run, *started)):
+        return f"Waiting because of {exceeded}."
+    try:
+        await QUOTA.check(db, run["project_id"], size_of(run))
+    except Fault as fault:
+        return f"Waiting because of the project's quota. {fault.message}"
+    return ""

@@ -1,0 +1,15 @@
+"""The default policy rules of the data processing service."""
+
+from core.auth.policy import PolicyFile, Rule
+
+READ, CHANGE, PASS_ROLE = "emr-serverless:read", "emr-serverless:change", "emr-serverless:pass_role"
+PROJECT = ("project",)
+
+RULES = (
+    Rule(READ, "role:reader or role:member or role:admin", PROJECT),
+    Rule(CHANGE, "role:member or role:admin", PROJECT),
+    Rule(PASS_ROLE, "role:manager or role:admin", PROJECT),
+    Rule("quota:get", "role:admin or (role:reader and project_id:%(project_id)s)", PROJECT),
+    Rule("quota:update", "role:admin", PROJECT),
+)
+POLICY = PolicyFile("data-processing.yaml", RULES)
