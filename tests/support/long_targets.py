@@ -136,6 +136,11 @@ TARGETS = {
         "Real guests: Debian on a volume, with a config drive",
         "system/test_cloud_image.py::*[config-drive]",
     ),
+    "database-lifecycle": Target(
+        "Database instances in virtual time: each operation, crashes and random promotions",
+        "unit/databased/test_lifecycle.py unit/databased/test_lifecycle_faults.py",
+        workers=2,
+    ),
     "database-engines": Target(
         "The agent's engines with real PostgreSQL and MariaDB, in namespaces",
         "system/test_database_engines.py",
