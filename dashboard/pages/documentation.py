@@ -23,6 +23,7 @@ DIRECTORY = HERE / "docs" if (HERE / "docs").is_dir() else HERE.parent / "docs"
 CONTENT_TYPES = {
     ".png": "image/png",
     ".svg": "image/svg+xml",
+    ".py": "text/plain; charset=utf-8",
     ".yaml": "text/plain; charset=utf-8",
     ".yml": "text/plain; charset=utf-8",
 }

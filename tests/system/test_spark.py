@@ -154,6 +154,20 @@ class TestNamespaces:
         jobs.aws("cancel-job-run", f"--application-id={jobs.application}", f"--job-run-id={run_id}")
         jobs.expect(run_id, "CANCELLED")
 
+    def test_logs_go_to_the_default_bucket_outside_the_role(self, jobs: Jobs) -> None:
+        jobs.s3.put_object(Bucket="tables", Key="hello.py", Body=b"print('hello')")
+        run_id = jobs.emr.start_job_run(
+            applicationId=jobs.application,
+            executionRoleArn=jobs.role,
+            jobDriver={"sparkSubmit": {"entryPoint": "s3://tables/hello.py"}},
+        )["jobRunId"]
+        jobs.expect(run_id, "SUCCESS")
+        names = [bucket["Name"] for bucket in jobs.s3.list_buckets()["Buckets"]]
+        bucket = next(name for name in names if name.startswith("emr-serverless-logs-"))
+        key = f"applications/{jobs.application}/jobs/{run_id}/SPARK_DRIVER/stdout.gz"
+        log = jobs.s3.get_object(Bucket=bucket, Key=key)["Body"].read()
+        assert gzip.decompress(log) == b"hello\n"
+
     def test_submit_prints_all_output_and_exits_with_the_status(
         self, jobs: Jobs, tmp_path: Path
     ) -> None:
