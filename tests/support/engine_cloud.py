@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 from rich.console import Console
 
 from cli.api_client import Body, OpenStack
-from cli.cloud import compute_prerequisites
+from cli.cloud import compute_prerequisites, default_resources
 from cli.guest import engine_image
 from cli.main import find_system_tools
 from cli.services.image import publish_engine, service_project_id
@@ -190,6 +190,7 @@ def engine_cloud(
     cloud = EngineCloud(directory / "data", qemu=qemu)
     try:
         cloud.up(*options, guests=True)
+        default_resources.wait_for_host(cloud.installation)
         for engine in engines:
             cloud.add_image(engine)
         yield cloud

@@ -128,6 +128,10 @@ TARGETS = {
     "guests-spark": Target(
         "Real guests: a Spark job", "system/test_spark.py::test_job_completes_in_a_real_guest"
     ),
+    "guests-images": Target(
+        "Real guests: the images of the engines, and the namespace host",
+        "system/test_engine_images.py",
+    ),
     "guests-debian": Target(
         "Real guests: Debian with cloud-init and the metadata service",
         "system/test_cloud_image.py::*[metadata-service]",

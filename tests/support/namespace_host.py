@@ -57,7 +57,8 @@ class NamespaceHypervisor:
 
     def __getattr__(self, name: str) -> Any:
         if name in UNSUPPORTED:
-            raise Refused("Unsupported", f"the namespace host does not support {name}")
+            error = Refused("Unsupported", f"the namespace host does not support {name}")
+            return mock.AsyncMock(side_effect=error)
         return getattr(self._fake, name)
 
     def close(self) -> None:
