@@ -192,6 +192,8 @@ def _rest_phrase(event: Event, path: str) -> Phrase:
     kind = noun.rpartition(" of ")[2]
     if event.get("api") == "volume" and kind == "group":
         noun = kind = "volume group"
+    if event.get("api") == "database" and collection in {"instances", "backups", "configurations"}:
+        noun = kind = f"database {collection.removesuffix('s')}"
     if not segments:
         created = event.get("resource_id", "").split(",")
         references = [Reference(kind, created_id) for created_id in created[:CREATED_MAX]]

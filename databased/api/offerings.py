@@ -81,7 +81,7 @@ async def find_flavor(
     row = await rows.by_id(db, flavors.TABLE, flavor_id)
     if row is None or row["disabled"] or not await flavors.may_use(db, row, project_id):
         raise bad_request(f"Flavor {flavor_id} cannot be found.")
-    if image is not None and not _fits(row, image):
+    if image is not None and not _is_large_enough(row, image):
         raise bad_request(
             f"Flavor {row['name']} is too small: {image.engine} needs {image.min_ram_mb} MiB of "
             f"RAM and a disk of {image.min_disk_gb} GiB."
@@ -89,7 +89,7 @@ async def find_flavor(
     return row
 
 
-def _fits(flavor: FlavorRow, image: GuestImage) -> bool:
+def _is_large_enough(flavor: FlavorRow, image: GuestImage) -> bool:
     return flavor["ram_mb"] >= image.min_ram_mb and flavor["disk_gb"] >= image.min_disk_gb
 
 
@@ -177,7 +177,11 @@ class Offerings(Component[Service]):
         query = query.where(table.c.id == flavor_id if flavor_id else ~table.c.disabled)
         async with self._database.read() as db:
             usable = await rows.fetch_all(db, query.order_by(table.c.ram_mb, table.c.id))
-        views = [_flavor_view(call, row) for row in usable if image is None or _fits(row, image)]
+        views = [
+            _flavor_view(call, row)
+            for row in usable
+            if image is None or _is_large_enough(row, image)
+        ]
         if flavor_id and not views:
             raise missing(flavor_id)
         return {"flavor": views[0]} if flavor_id else {"flavors": views}

@@ -181,6 +181,14 @@ TARGETS = {
         "api/test_orchestration.py api/test_stack_programs.py api/test_stack_queues.py",
     ),
     "balancers": Target("Octavia's API suite and its client", "api/test_octavia.py"),
+    "trove-postgresql": Target(
+        "Trove's Tempest plugin with PostgreSQL", "api/test_trove.py::*[postgresql]"
+    ),
+    "trove-mariadb": Target("Trove's Tempest plugin with MariaDB", "api/test_trove.py::*[mariadb]"),
+    "trove-clients": Target(
+        "`openstack database` and the database tests of Terraform's provider",
+        "api/test_trove.py::test_openstack api/test_trove.py::test_terraform",
+    ),
     "guide-balancers": Target(
         "The commands of the load balancer guide, with real guests",
         "api/test_load_balancer_guide.py",

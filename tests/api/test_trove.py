@@ -1,0 +1,198 @@
+"""Trove's Tempest plugin, `openstack database` and Terraform's provider, with real engines.
+
+The guests run in namespaces. docs/reference/conformance-database.md lists the excluded tests.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import tempfile
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.api.test_stack_programs import PROVIDER, TERRAFORM, TOOLS_DIR
+from tests.support import tempest_run, tool_install
+from tests.support.engine_cloud import EngineCloud, engine_cloud, until
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+VENV = Path(__file__).parents[2] / ".venv" / "trove"
+PACKAGES = (
+    *(tempest_run.TEMPEST, "trove-tempest-plugin==2.8.0"),
+    *("python-openstackclient==10.5.0", "python-troveclient==8.11.0"),
+)
+CLASS_SUFFIXES = {"postgresql": "PostgreSQL", "mariadb": "MariaDB"}
+VOLUME_TYPE = "lvmdriver-1"  # Terraform's tests name it.
+PASSED_COUNT = 12
+
+
+@pytest.fixture(scope="module")
+def tools() -> Path:
+    """The directory with the suite's and the client's executables."""
+    return tool_install.environment(VENV, *PACKAGES)
+
+
+@pytest.fixture(scope="module")
+def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EngineCloud]:
+    """A cloud with both engines, two flavors and the volume type that the suites expect."""
+    with engine_cloud(tmp_path_factory.mktemp("trove"), list(CLASS_SUFFIXES)) as running:
+        running.call("POST", "/volume/v3/types", {"volume_type": {"name": VOLUME_TYPE}})
+        for name, ram_mb in (("d3", 512), ("d4", 640)):
+            flavor = {"id": name, "name": name, "vcpus": 1, "ram": ram_mb, "disk": 3}
+            running.call("POST", "/compute/v2.1/flavors", {"flavor": flavor})
+        yield running
+
+
+def version_of(cloud: EngineCloud, engine: str) -> str:
+    versions = cloud.call("GET", f"/database/v1.0/datastores/{engine}/versions")["versions"]
+    return str(versions[0]["name"])
+
+
+def network_id(cloud: EngineCloud, name: str) -> str:
+    return str(cloud.call("GET", f"/network/v2.0/networks?name={name}")["networks"][0]["id"])
+
+
+def test_openstack_database_commands(cloud: EngineCloud, tools: Path) -> None:
+    def run(command: str) -> str:
+        return cloud.run(tools / "openstack", *command.split()).stdout
+
+    def show(command: str) -> Any:
+        return json.loads(run(f"{command} -f json"))
+
+    def settle() -> None:
+        def statuses() -> set[str]:
+            instances = cloud.call("GET", "/database/v1.0/instances/detail")["instances"]
+            assert not any("fault" in row for row in instances), instances
+            return {row["status"] for row in instances}
+
+        until(lambda: statuses() <= {"ACTIVE"}, "the instances", 300)
+
+    version = version_of(cloud, "postgresql")
+    datastore = f"--datastore postgresql --datastore-version {version}"
+    assert show("datastore show postgresql")["default_version"] == version
+    assert show(f"database configuration parameter list {version} --datastore postgresql")
+    assert "d3" in {row["ID"] for row in show("database flavor list")}
+    assert "max_instances" in run("database limit list")
+    instance = show(
+        f"database instance create main --flavor d3 --size 1 {datastore} "
+        "--databases shop --users app:secret"
+    )
+    settle()
+    group = show(f'database configuration create tuned {{"work_mem":8192}} {datastore}')
+    for command in (
+        "db create main logs",
+        "user create main reporter secret --databases logs",
+        "user grant access main app logs",
+        "user revoke access main app logs",
+        "user update attributes main reporter --new_name auditor",
+        "root enable main",
+        f"configuration attach main {group['id']}",
+        "instance restart main",
+        "instance resize volume main 2",
+        f"backup create nightly --instance {instance['id']}",
+        "instance create restored --flavor d3 --size 2 --backup nightly",
+        "instance create replica --replica-of main",
+    ):
+        run(f"database {command}")
+        settle()
+    assert {row["Name"] for row in show("database user list restored")} == {"app", "auditor"}
+    roles = {row["Name"]: row["Role"] for row in show("database instance list")}
+    assert roles == {"main": "primary", "replica": "replica", "restored": ""}
+    for command in (
+        "instance promote replica",
+        "instance detach main",
+        "instance delete main replica restored",
+        "backup delete nightly",
+        "configuration delete tuned",
+    ):
+        run(f"database {command}")
+        settle()
+    assert {
+        row["In Use"] for row in show(f"database quota show {cloud.env['OS_PROJECT_NAME']}")
+    } == {0}
+
+
+@pytest.mark.parametrize("engine", CLASS_SUFFIXES)
+def test_tempest_plugin_passes(
+    cloud: EngineCloud, tools: Path, tmp_path: Path, engine: str
+) -> None:
+    """Set TROVE_TESTS to a regular expression to run only a subset."""
+    workspace, subset = tmp_path / "workspace", os.environ.get("TROVE_TESTS", "")
+    versions = f"{engine}:{version_of(cloud, engine)}"
+    text = tempest_run.configuration(
+        cloud,
+        workspace,
+        *tempest_run.SERVICES,
+        auth={"create_isolated_networks": False},
+        network={"public_network_id": network_id(cloud, "public")},
+        database={
+            "enabled_datastores": engine,
+            "default_datastore_versions": versions,
+            "pre_upgrade_datastore_versions": versions,
+            "rebuild_image_id": cloud.images[engine]["id"],
+            "shared_network": "",  # Each class creates a network and a router.
+            "remove_swift_account": False,
+            "run_full_tests": True,
+            "database_build_timeout": 300,
+            "database_restore_timeout": 300,
+        },
+    )
+    regex = rf"^trove_tempest_plugin\.(?!.*SSL)(?=.*{CLASS_SUFFIXES[engine]}\.).*({subset})"
+    results, output = tempest_run.run(
+        workspace, text, regex, concurrency=3, timeout_s=1400, tools=tools
+    )
+    (tmp_path / "tempest.log").write_text(output)
+    expected = len(results) if subset else PASSED_COUNT
+    assert Counter(results.values()) == {"ok": expected}, output[-20_000:]
+
+
+def provider_tests() -> Path:
+    """Return the binary with the acceptance tests of Terraform's provider, building it once."""
+    binary = TOOLS_DIR / "provider-openstack.test"
+    with tool_install.install_lock(), tempfile.TemporaryDirectory() as sources:
+        if not binary.exists():
+            module = json.loads(tool_install.run("go", "mod", "download", "-json", PROVIDER))
+            tool_install.run(
+                "cp", "--recursive", "--no-preserve=mode", f"{module['Dir']}/.", sources
+            )
+            tool_install.run("go", "test", "-C", sources, "-c", "-o", binary, "./openstack")
+    return binary
+
+
+@pytest.mark.skipif(
+    not (TERRAFORM and shutil.which("go")), reason="needs go, and tofu or terraform"
+)
+def test_terraform_provider_tests_pass(cloud: EngineCloud, tmp_path: Path) -> None:
+    """The provider's tests use MySQL's settings and collations, so they run on MariaDB."""
+    environment = {
+        **os.environ,
+        **cloud.env,
+        "TF_ACC": "1",
+        "TF_ACC_TERRAFORM_PATH": str(TERRAFORM),
+        "OS_DB_ENVIRONMENT": "1",
+        "OS_DB_DATASTORE_TYPE": "mariadb",
+        "OS_DB_DATASTORE_VERSION": version_of(cloud, "mariadb"),
+        "OS_FLAVOR_ID": "d3",
+        "OS_NETWORK_ID": network_id(cloud, "private"),
+        # Every test of the provider requires these three.
+        "OS_IMAGE_NAME": "guest",
+        "OS_POOL_NAME": "public",
+        "OS_EXTGW_ID": network_id(cloud, "public"),
+    }
+    command = [str(provider_tests()), "-test.v", "-test.run=^TestAccDatabaseV1"]
+    result = subprocess.run(
+        command,
+        env=environment,
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=1200,
+    )
+    assert result.stdout.count("--- PASS") == 5, result.stdout[-20_000:] + result.stderr
