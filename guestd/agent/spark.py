@@ -92,7 +92,8 @@ class SparkEngine:
     def stop(self) -> None:
         """End the job and upload its logs."""
         if self._supervisor and self._supervisor.is_alive():
-            self._state["failure"] = "The server was shut down during the job."
+            if not self._ended.is_set():
+                self._state["failure"] = "The server was shut down during the job."
             self._cancelled.set()
             self._supervisor.join(3 * STOP_TIMEOUT_S)
 

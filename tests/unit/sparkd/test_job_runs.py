@@ -20,7 +20,8 @@ def output_of(site: SparkHarness, ids: Any) -> Any:
 
 
 def guests_of(site: SparkHarness) -> list[Any]:
-    return list(site.transact(lambda db: site.guests.get(db, site.guest_ids())).values())
+    guest_ids = site.guest_ids()
+    return list(site.transact(lambda db: site.guests.get(db, guest_ids)).values())
 
 
 def test_a_cluster_runs_and_releases_everything(site: SparkHarness) -> None:
