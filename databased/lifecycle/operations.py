@@ -409,13 +409,13 @@ async def _hold_replicas(
     db: Connection, service: Service, primary: InstanceRow, status: str
 ) -> list[InstanceRow]:
     """Give a primary's working replicas a status that excludes other operations."""
-    held = []
+    working = []
     for replica in await rows.filter_by(db, tables.instance, replica_of=primary["id"]):
         check_ready(replica, "ERROR", "SHUTDOWN")
         if replica["restorable_us"] and replica["status"] != "SHUTDOWN":
             await _begin(db, service, replica, status, "await_primary")
-            held.append(replica)
-    return held
+            working.append(replica)
+    return working
 
 
 async def promote(db: Connection, service: Service, row: InstanceRow) -> None:

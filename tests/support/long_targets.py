@@ -145,6 +145,20 @@ TARGETS = {
         "unit/databased/test_lifecycle.py unit/databased/test_lifecycle_faults.py",
         workers=2,
     ),
+    "database-acceptance": Target(
+        "Branches, restores and a promotion under pgbench, in namespaces",
+        "system/test_database_acceptance.py::*[namespaces]",
+    ),
+    "guests-branches": Target(
+        "Real guests: database branches and restores to a time under pgbench",
+        """system/test_database_acceptance.py::test_branch*[qemu]
+        system/test_database_acceptance.py::test_time*[qemu]""",
+    ),
+    "guests-promotion": Target(
+        "Real guests: a database promotion and backups under pgbench",
+        """system/test_database_acceptance.py::test_promotion*[qemu]
+        system/test_database_acceptance.py::test_incremental*[qemu]""",
+    ),
     "database-engines": Target(
         "The agent's engines with real PostgreSQL and MariaDB, in namespaces",
         "system/test_database_engines.py",
