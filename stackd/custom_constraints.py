@@ -37,6 +37,7 @@ LIST_LOOKUPS = {  # Constraint -> (list path, response key), for lookups by ID o
         f"{service}.{noun}": (f"{base}/{noun}s", f"{noun}s")
         for service, base, nouns in (
             ("nova", COMPUTE, "flavor server"),
+            ("trove", COMPUTE, "flavor"),
             ("neutron", NETWORK, "network port router subnet subnetpool"),
             ("cinder", VOLUME, "backup snapshot volume"),
             ("octavia", BALANCER, "listener loadbalancer pool"),

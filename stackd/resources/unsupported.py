@@ -28,7 +28,7 @@ _TYPES_BY_SERVICE = {
         "Trunk VPNService"
     ),
     "Octavia": "AvailabilityZone AvailabilityZoneProfile Flavor FlavorProfile",
-    "Trove": "Cluster Instance",
+    "Trove": "Cluster",
     "Zun": "Container",
 }
 # Types that need no other service in Heat. Most are retired and create nothing there.
@@ -66,6 +66,7 @@ STANDALONE_TYPES = frozenset(
 # Type name prefix -> (service, API prefix) for implemented types whose service can be disabled.
 _OPTIONAL_SERVICES = {
     "OS::Barbican::": ("barbican", "/key-manager"),
+    "OS::Trove::": ("trove", "/database"),
     **dict.fromkeys(
         ("OS::Octavia::", "OS::Neutron::LBaaS::", "AWS::ElasticLoadBalancingV2::"),
         ("octavia", "/load-balancer"),

@@ -87,8 +87,8 @@ class OrchestrationHarness(ComputeHarness):
 
     schemas = (*ComputeHarness.schemas, ec2d.migrations.SCHEMA, SCHEMA)
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
+    def __init__(self, directory: Path, *, hosts: int = 2) -> None:
+        super().__init__(directory, hosts=hosts)
         policy = Policy(RULES, directory / "policy" / "orchestration.yaml")
         self.objects = ObjectStore(self.env)
         containers = Containers(self.objects, self.objects.token_for, "http://cloud.test:8080")

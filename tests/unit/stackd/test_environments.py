@@ -125,7 +125,8 @@ def constrained_template(kind: str, **more: Any) -> dict[str, Any]:
         ("net_cidr", "10.0.0.0/8", "10.0.0.0"),
         ("dns_domain", "example.org.", "example.org"),
         ("timezone", "UTC", "../etc"),
-        ("trove.flavor", "", "small"),
+        ("trove.flavor", "f1", "f9"),
+        ("designate.zone", "", "example.org."),
     ],
 )
 def test_custom_constraint_looks_up_the_value(

@@ -45,6 +45,7 @@ REPLACING = {
     "OS::Nova::Server": "availability_zone block_device_mapping block_device_mapping_v2 "
     "config_drive diskConfig key_name personality scheduler_hints security_groups user_data_format",
     "OS::Swift::Container": "name",
+    "OS::Trove::Instance": "availability_zone datastore_type networks replica_of restore_point",
     "OS::Zaqar::Queue": "name",
     "OS::Zaqar::Subscription": "queue_name",
 }

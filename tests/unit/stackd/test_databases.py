@@ -1,0 +1,133 @@
+"""Tests of `OS::Trove::Instance` against the real Database API, with fake engines."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import databased.app
+from stackd.fault import TemplateFault
+from stackd.resources.base import IN_PLACE, REPLACE
+from stackd.resources.trove import Instance
+from tests.support.fake_database import healthy_report
+from tests.support.guest_harness import NETWORK, PROJECTS, GuestHarness
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    call_service,
+    resource,
+    template_of,
+)
+from tests.unit.stackd.test_schemas import completed_ids
+
+INSTANCES = f"/database/v1.0/{PROJECTS['demo']}/instances"
+PROPERTIES: dict[str, Any] = {
+    "flavor": "f1",
+    "size": 1,
+    "networks": [{"network": NETWORK}],
+    "databases": [{"name": "orders"}, {"name": "drafts"}],
+    "users": [
+        {"name": "app", "password": "first", "databases": ["orders"]},
+        {"name": "guest", "password": "first", "databases": ["drafts"]},
+    ],
+}
+
+
+class DatabaseSite(GuestHarness, OrchestrationHarness):
+    """A harness whose database guests apply every change."""
+
+    definitions = (databased.app.DEFINITION,)
+
+    def finish(self, looks: int = 100) -> None:
+        for _ in range(looks):
+            if not self.look():
+                return
+            self.wait(2)
+        raise AssertionError("a stack operation is still in progress")
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[DatabaseSite]:
+    harness = DatabaseSite(tmp_path)
+    harness.behaviour = lambda _, desired: healthy_report(desired)
+    yield harness
+    harness.close()
+
+
+def template(**changes: Any) -> dict[str, Any]:
+    outputs = {name: {"get_attr": ["db", name]} for name in ("hostname", "href")}
+    return template_of(outputs, db=resource("OS::Trove::Instance", **PROPERTIES | changes))
+
+
+def test_update_keeps_the_instance(site: DatabaseSite) -> None:
+    stack = site.make(template())
+    path = f"{INSTANCES}/{completed_ids(site, stack)['db']}"
+    outputs = {output["output_key"]: output["output_value"] for output in stack["outputs"]}
+    assert [outputs["hostname"]] == call_service(site, "GET", path)["instance"]["ip"]
+    assert outputs["href"].endswith(path)
+    call_service(site, "POST", f"{path}/databases", {"databases": [{"name": "manual"}]})
+    site.add_engine_image("postgresql", "17.7")
+    changes = {
+        "name": "shop",
+        "flavor": "f2",
+        "size": 2,
+        "datastore_type": "postgresql",
+        "datastore_version": "17.7",
+        "databases": [{"name": "orders"}, {"name": "reports"}],
+        "users": [{"name": "app", "password": "second", "databases": ["reports"]}],
+    }
+    assert path.endswith(completed_ids(site, site.change(template(**changes)))["db"])
+    instance = call_service(site, "GET", path)["instance"]
+    assert (instance["name"], instance["status"]) == ("shop", "ACTIVE")
+    assert (instance["flavor"]["id"], instance["volume"]["size"]) == ("2", 2)
+    assert instance["datastore"]["version"] == "17.7"
+    desired = site.agent(instance["id"]).desired()
+    assert {entry["name"] for entry in desired["databases"]} == {"orders", "reports", "manual"}
+    [user] = desired["users"]
+    assert (user["name"], user["password"], user["databases"]) == ("app", "second", ["reports"])
+
+    shrunk = site.change(template(**changes | {"size": 1}))
+    assert "cannot shrink" in shrunk["stack_status_reason"]
+    assert site.stack("DELETE", site.path()).status == 204
+    site.finish()
+    assert call_service(site, "GET", INSTANCES)["instances"] == []
+
+
+def test_rollback_keeps_a_larger_volume(site: DatabaseSite) -> None:
+    path = f"{INSTANCES}/{completed_ids(site, site.make(template()))['db']}"
+    failing = template(size=2, flavor="f2")
+    failing["resources"]["last"] = resource("OS::Heat::TestResource", "db", fail=True)
+    assert site.change(failing, disable_rollback=False)["stack_status"] == "ROLLBACK_COMPLETE"
+    instance = call_service(site, "GET", path)["instance"]
+    assert (instance["flavor"]["id"], instance["volume"]["size"]) == ("1", 2)
+
+
+@pytest.mark.parametrize(
+    ("name", "before", "after", "behaviour"),
+    [
+        ("replica_of", "a", None, IN_PLACE),
+        ("replica_of", "a", "b", REPLACE),
+        ("restore_point", "a", None, None),
+        ("restore_point", "a", "b", REPLACE),
+        ("datastore_type", None, "mariadb", IN_PLACE),
+        ("datastore_type", "postgresql", "mariadb", REPLACE),
+    ],
+)
+def test_only_another_origin_replaces(name: str, before: Any, after: Any, behaviour: Any) -> None:
+    assert Instance().update_behaviours({name: before}, {name: after}).get(name) == behaviour
+
+
+@pytest.mark.parametrize(
+    ("changes", "message"),
+    [
+        ({"databases": []}, "specified for user does not exist"),
+        ({"networks": [{"port": "p"}]}, "port is not supported"),
+        ({"replica_count": 2}, "replica_count: 2 is out of range"),
+    ],
+)
+def test_invalid_properties_are_rejected(changes: dict[str, Any], message: str) -> None:
+    with pytest.raises(TemplateFault) as raised:
+        Instance().validate_properties(PROPERTIES | changes, "db")
+    assert message in raised.value.message
