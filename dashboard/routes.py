@@ -26,6 +26,7 @@ from dashboard.pages.compute import (
     stack_update,
     stacks,
 )
+from dashboard.pages.data import database_actions, databases, spark_jobs
 from dashboard.pages.identity import (
     account,
     keys,
@@ -181,6 +182,20 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("GET", "/certificates"): certificates.certificates,
     ("POST", "/certificates"): certificates.upload,
     ("POST", "/certificates/delete"): certificates.delete,
+    ("GET", "/databases"): databases.instances,
+    ("POST", "/databases"): database_actions.create_instance,
+    ("GET", "/databases/new"): databases.new_instance,
+    ("GET", "/databases/backups"): databases.project_backups,
+    ("POST", "/databases/backups/delete"): database_actions.delete_backup,
+    ("GET", "/database/{database}"): databases.instance,
+    ("GET", "/database/{database}/download"): databases.download_certificate,
+    ("GET", "/database/{database}/users"): databases.users,
+    ("GET", "/database/{database}/backups"): databases.backups,
+    ("GET", "/database/{database}/copies"): databases.copies,
+    ("POST", "/database/{database}/{action}"): database_actions.act,
+    ("GET", "/spark-jobs"): spark_jobs.jobs,
+    ("GET", "/spark-job/{application}/{run}"): spark_jobs.job,
+    ("POST", "/spark-job/{application}/{run}/cancel"): spark_jobs.cancel,
     ("GET", "/backups"): backups.backups,
     ("POST", "/backups"): backups.create_backup,
     ("POST", "/backups/delete"): backups.delete,

@@ -17,10 +17,12 @@ REQUIRED_SERVICES = {
     "image": re.compile(r"images?\b|servers/new|server/[^/]+/(image|rebuild)"),
     "network": re.compile(
         r"(networks?|router|address(es)?|security-groups?|load-balancers?)\b"
-        r"|servers/new|server/[^/]+/(security-groups|floating-ip)"
+        r"|servers/new|databases/new|server/[^/]+/(security-groups|floating-ip)"
     ),
     "load-balancer": re.compile(r"(load-balancers?|listener|pool)\b"),
     "key-manager": re.compile(r"certificates\b"),
+    "database": re.compile(r"databases?\b"),
+    "data-processing": re.compile(r"spark-jobs?\b"),
     "orchestration": re.compile(r"stacks?\b"),
     "messaging": re.compile(r"(queues?|topics)\b"),
     "alarming": re.compile(r"alarms?\b"),

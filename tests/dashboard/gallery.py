@@ -21,7 +21,8 @@ from tests.support.running_cloud import RunningCloud
 GALLERY_DIR = Path(__file__).parents[2] / "build" / "gallery"
 TIMEOUT_MS = 20_000
 VIEWS = ((1280, "light"), (1280, "dark"), (375, "dark"), (375, "light"))
-FILE_ROUTES = ("/bucket/{bucket}/download",)  # These return a file instead of a page.
+# These return a file instead of a page.
+FILE_ROUTES = ("/bucket/{bucket}/download", "/database/{database}/download")
 GUEST_PAGES = ("server-screen", "server-serial")  # These connect to the guest after loading.
 
 
@@ -42,11 +43,17 @@ def path_variables(resources: CloudResources) -> dict[str, str]:
         "project": "research",
     }
     [mapping, *_] = resources.api_request("GET", "/identity/v3/OS-FEDERATION/mappings")["mappings"]
+    [instance] = resources.api_request("GET", "/database/v1.0/{own}/instances")["instances"]
+    [application] = resources.api_request("GET", "/emr-serverless/applications")["applications"]
+    runs_path = f"/emr-serverless/applications/{application['id']}/jobruns"
     return {kind: resources.id_of(kind, name) for kind, name in names.items()} | {
         "router": resources.all("router")[-1]["id"],
         "bucket": "documents",
         "queue": "thumbnails",
         "provider": "company",
+        "database": instance["id"],
+        "application": application["id"],
+        "run": resources.api_request("GET", runs_path)["jobRuns"][0]["id"],
         "mapping": mapping["id"],
     }
 

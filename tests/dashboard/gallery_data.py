@@ -8,6 +8,7 @@ from typing import Any
 
 from dashboard.pages.compute.stack_creation import EXAMPLE_TEXTS
 from tests.dashboard.cloud_resources import CloudResources
+from tests.dashboard.data_resources import create_in_cloud
 from tests.dashboard.test_compute_pages import wait_for_text
 from tests.support.running_cloud import RunningCloud
 from tests.support.tls_certificates import self_signed
@@ -152,5 +153,6 @@ def create_resources(cloud: RunningCloud) -> None:
     create_queues(resources)
     create_infrastructure(resources)
     create_load_balancer(resources)
+    create_in_cloud(resources, "orders", "s3://documents/reports/")
     create_identities(resources)
     cloud.command("backup", "create")

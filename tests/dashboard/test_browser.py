@@ -27,6 +27,7 @@ PAGE_PATHS = (
     *("alarms", "alarms/new", "alarms/new?kind=volume", "alarms/new?kind=bucket"),
     *("images", "images/new", "backups", "networks/map", "addresses", "security-groups"),
     *("load-balancers", "load-balancers/new", "certificates"),
+    *("databases", "databases/new", "databases/backups", "spark-jobs"),
     *("overview", "overview/metrics", "ring", "ring/change", "nodes", "why"),
     *("usage", "usage/projects", "activity", "cloud-backups", "queues", "topics"),
     *("people", "users", "projects", "providers", "limits", "account"),

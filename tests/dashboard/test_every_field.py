@@ -42,6 +42,7 @@ ROUTES_WITHOUT_FIELDS = {
     "/ring/{action}",
     "/server/{server}/migration/abort",
     "/stack/{stack}/cancel",
+    "/spark-job/{application}/{run}/cancel",
 }
 UNREACHED_FIELDS = {
     ("new-image.html", "file"),  # A script uploads the file, so only browser tests can send it.

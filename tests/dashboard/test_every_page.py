@@ -29,7 +29,7 @@ FIELDS = (
     *("name", "kind", "size", "second", "begin", "port", "url", "format", "life", "project"),
     *("grant", "from", "after", "part", "in", "server", "network", "range", "snapshot", "member"),
     *("user", "group", "image", "volume", "role", "password", "Servers.cores", "credential"),
-    *("queue", "dead_letter_queue", "max_receives"),
+    *("queue", "dead_letter_queue", "max_receives", "backup", "application"),
 )
 
 
@@ -56,6 +56,8 @@ def test_pages_make_few_api_calls(site: ConsoleHarness) -> None:
     call_counts["/servers/new"] -= 1
     # The load balancer form also has five lists, one of which needs two queries.
     call_counts["/load-balancers/new"] -= 1
+    # The quota page concurrently queries each service that has quotas.
+    call_counts["/limits"] -= 1
     assert {path for path, count in call_counts.items() if count > API_CALLS_MAX} == set()
 
 

@@ -16,6 +16,7 @@ import pytest
 from dashboard.routes import PAGES, find_route
 from tests.dashboard.browser import origin_of
 from tests.dashboard.cloud_resources import CloudResources, wait_until
+from tests.dashboard.data_resources import create_in_cloud
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -249,6 +250,10 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
     create_queues(resources)
     server = create_infrastructure(resources)
     create_load_balancer(resources)
+    instance = create_in_cloud(resources, SHORT_PAYLOAD, LONG_PAYLOAD)
+    # A failed instance's pages do not refresh themselves.
+    action_path = f"/database/v1.0/{{own}}/instances/{instance}/action"
+    resources.api_request("POST", action_path, {"reset_status": {}})
     wait_until(
         lambda: (
             LONG_PAYLOAD
@@ -315,5 +320,6 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
         "provider",
         "keys",
         *("load-balancer", "listener", "pool", "certificates"),
+        *("database", "databases", "spark-job", "spark-jobs"),
     }
     assert confirmations >= 20

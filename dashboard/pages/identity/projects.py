@@ -49,12 +49,27 @@ RESOURCES = {
         Resource("floatingip", "Floating IPs"),
         Resource("security_group", "Security groups"),
     ),
+    "Databases": (
+        Resource("instances", "Database instances"),
+        Resource("volumes", "Database storage", "GB"),
+        Resource("ram", "Database memory", "GB", 1024),
+        Resource("backups", "Database backups"),
+    ),
+    "Spark": (
+        Resource("applications", "Spark applications"),
+        Resource("job_runs", "Unfinished Spark jobs"),
+        Resource("vcpus", "Spark vCPUs"),
+        Resource("ram_mb", "Spark memory", "GB", 1024),
+        Resource("disk_gb", "Spark disks", "GB"),
+    ),
     "Objects": (Resource("bytes", "Object storage", "GB", GB),),
 }
 PAGE_BY_SERVICE = {
     "Servers": "servers",
     "Volumes": "volumes",
     "Networks": "networks",
+    "Databases": "databases",
+    "Spark": "spark-jobs",
     "Objects": "buckets",
 }
 
@@ -113,7 +128,11 @@ def heading(limits: Sequence[Limit]) -> str:
 def _paths(project_id: str, session_project_id: str) -> dict[str, tuple[str, str, str]]:
     """Return each service's quota read path, update path and JSON body key."""
     quoted_id = quote(project_id, safe="")
+    database_path = f"/database/v1.0/{session_project_id}/mgmt/quotas/{quoted_id}"
+    spark_path = f"/data-processing/v1/quotas/{quoted_id}"
     return {
+        "Databases": (database_path, database_path, "quotas"),
+        "Spark": (spark_path, spark_path, "quota"),
         "Servers": (
             f"/compute/v2.1/os-quota-sets/{quoted_id}/detail",
             f"/compute/v2.1/os-quota-sets/{quoted_id}",
@@ -145,9 +164,14 @@ async def _limits(context: PageRequest, project_id: str, service: str) -> list[L
             }
         else:
             path, _, name = _paths(project_id, context.session.project_id)[service]
-            quotas = raise_for_status(
-                f"The {service.lower()} service", await context.call_api("GET", path)
-            ).body[name]
+            reply = await context.call_api("GET", path)
+            body = raise_for_status(f"The {service.lower()} service", reply).body
+            quotas = body[name]
+            if service == "Databases":
+                quotas = {entry["resource"]: entry for entry in body[name]}
+            elif service == "Spark":
+                usage = body["usage"]
+                quotas = {key: {"limit": quotas[key], "used": usage.get(key, 0)} for key in quotas}
     except RingstackError as error:
         if error.code == "LogIn":
             raise
@@ -194,7 +218,7 @@ async def limits(context: PageRequest, message: str = "") -> Response:
     if not is_own:
         reply = await context.call_api("GET", f"/identity/v3/projects/{quote(project_id, safe='')}")
         project = raise_for_status(SERVICE, reply).body["project"]
-        # Omit the project switcher, as a page may make at most six API calls.
+        # Omit the project switcher, to limit the number of API calls.
         template_vars = {"projects": []}
     offered_services = [
         service for service in RESOURCES if session.offers(PAGE_BY_SERVICE[service])

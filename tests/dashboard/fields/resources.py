@@ -14,6 +14,7 @@ from computed.service import Service as ComputeService
 from tests.dashboard.balancer_resources import change, upload_certificate
 from tests.dashboard.cloud_resources import TRANSITIONAL_STATUS
 from tests.dashboard.console_client import LoadedPage
+from tests.dashboard.data_resources import FakeEngines
 from tests.dashboard.fields.samples import TEMPLATE, UPLOAD_NAME
 from tests.dashboard.test_compute_pages import PUBLIC_KEY
 from tests.support.compute_harness import LocalApi
@@ -43,7 +44,9 @@ class Resources:
         self._site.run(agent.reconcile_once())
         task = self._site.loop.create_task(agent.run_forever())
         try:
-            self._create_servers(self._create_networks())
+            network = self._create_networks()
+            self._create_servers(network)
+            self._create_database(hypervisor, network)
             self._create_load_balancer()
             self._create_identities()
             self._create_stacks_and_alarms()
@@ -167,6 +170,13 @@ class Resources:
         [volume] = self._api("GET", f"{api}/volumes?name=attached")["volumes"]
         self._post(f"/volume/{volume['id']}/attach", server=server)
         self._settle(f"{api}/volumes/detail")
+
+    def _create_database(self, hypervisor: FakeHypervisor, network: str) -> None:
+        submit = FakeEngines(self._site, self._admin, hypervisor).change
+        flavor = self._api("GET", "/compute/v2.1/flavors")["flavors"][0]["id"]
+        fields = {"datastore": "postgresql/17.6", "flavor": flavor, "network": network}
+        page = submit("/console/databases", name="shop", size="1", database="orders", **fields)
+        submit(f"{page.path}/backup", name="monday")
 
     def _create_load_balancer(self) -> None:
         """Create a load balancer with an HTTPS listener, and a pool without a monitor."""

@@ -227,6 +227,23 @@ SAMPLES: dict[str, dict[str, Sample]] = {
         "chain": Sample(OTHER_SERVER.chain, SERVER.chain),
         "private_key": Sample(OTHER_SERVER.key, SERVER.key),
     },
+    "POST /databases": {
+        **dict.fromkeys(("name", "database", "user", "password"), NAME),
+        "size": Sample("6"),
+        "cidrs": Sample("192.0.2.0/24"),
+        "public": Sample(is_refused=True),  # The default network may have no router.
+    },
+    **{
+        f"POST /database/{{database}}/{action}": {"name": NAME}
+        for action in ("add-database", "backup", "branch", "replica")
+    },
+    "POST /database/{database}/add-user": {"name": NAME, "password": NAME},
+    "POST /database/{database}/grow": {"size": Sample("3")},
+    "POST /database/{database}/schedule": {"time": Sample("04:00"), "days": Sample("3")},
+    "POST /database/{database}/restore": {
+        "name": NAME,
+        "time": Sample("2020-01-01T00:00", is_refused=True),
+    },
     "POST /images": {
         "url": Sample("http://127.0.0.1:1/b/disk.raw", "http://127.0.0.1:1/a/disk.raw"),
         "name": NAME,

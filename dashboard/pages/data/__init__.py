@@ -1,0 +1,1 @@
+"""Console pages of the database and data-processing services."""
