@@ -21,6 +21,7 @@ def run_page(
     *,
     more_blocks_than: int,
     tools: Path | None = None,
+    timeout_s: int = 600,
 ) -> None:
     """Assert that every command on a page succeeds, with `ringstack` using this cloud.
 
@@ -43,6 +44,6 @@ def run_page(
             "HOME": str(directory),
             "PATH": ":".join(str(entry) for entry in path if entry),
         },
-        timeout=600,
+        timeout=timeout_s,
     )
     assert result.returncode == 0, result.stderr[-3000:]

@@ -207,6 +207,9 @@ TARGETS = {
         "The commands of the load balancer guide, with real guests",
         "api/test_load_balancer_guide.py",
     ),
+    "guide-databases": Target(
+        "The commands of the database guide, with real guests", "api/test_database_guide.py"
+    ),
     "console-browser": Target(
         "The console in Chromium: uploads, keyboard, accessibility",
         "dashboard/test_browser.py dashboard/test_other_browsers.py",
@@ -217,7 +220,7 @@ TARGETS = {
     ),
     "console-tasks": Target(
         "Daily tasks in Chromium, and the effect of every form field",
-        "dashboard/tasks/ dashboard/test_every_field.py",
+        "dashboard/tasks/ dashboard/test_every_field.py dashboard/test_data_pages.py",
     ),
     "console-guests": Target(
         "The console with real guests, and markup injection",
