@@ -125,7 +125,8 @@ class TestNamespaces:
     """The guests run in namespaces."""
 
     @pytest.fixture(scope="class")
-    def jobs(self, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Jobs]:
+    @classmethod
+    def jobs(cls, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Jobs]:
         with engine_cloud(tmp_path_factory.mktemp("spark"), ["spark"]) as cloud:
             yield Jobs(cloud)
 
