@@ -7,6 +7,7 @@ import contextlib
 import io
 import json
 import os
+import shutil
 import signal
 import subprocess
 import time
@@ -187,6 +188,7 @@ def engine_cloud(
     find_system_tools()
     with tool_install.install_lock():
         compute_prerequisites.install()
+    tool_install.debian(lambda: set() if shutil.which("nbdfuse") else {"libnbd-bin", "fuse3"})
     cloud = EngineCloud(directory / "data", qemu=qemu)
     try:
         cloud.up(*options, guests=True)

@@ -13,7 +13,6 @@ from __future__ import annotations
 import base64
 import contextlib
 import fcntl
-import json
 import os
 import select
 import signal
@@ -22,31 +21,25 @@ import stat
 import subprocess
 import sys
 import threading
-import time
 import uuid
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
-from computed.agent.nbd_connection import blockdev_add_options, reopen_options
 from computed.contract import Disk, Domain
 from networkd.agent import tap
 from networkd.agent.netns import call_in_namespace
+from tests.support.namespace_disk import DIE_WITH_PARENT, FLUSH, READ, WRITE, BlockDevice, Export
+from tests.support.tool_install import run
 
 DOMAIN_FILE, STOPPED_FILE = "domain.json", "stopped"
 INIT = "/usr/lib/ringstack/engine_init.sh"
-DIE_WITH_PARENT = ("setpriv", "--pdeathsig", "KILL")
 HEADER_BYTES = 4096
 TUNSETOFFLOAD, CHECKSUM_AND_TSO = 0x400454D0, 0x07
 CHARACTER_DEVICES = ("null", "zero", "full", "random", "urandom", "tty")
 START_INIT = (
     f'mount -t proc proc proc && mount --bind ../meminfo proc/meminfo && exec chroot . "{INIT}"'
 )
-
-
-def run(*command: str | Path) -> str:
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
 
 
 def connect_port(host_namespace: str, tap_name: str, mac: str) -> None:
@@ -72,68 +65,17 @@ def connect_port(host_namespace: str, tap_name: str, mac: str) -> None:
         threading.Thread(target=forward, args=(source, target), daemon=True).start()
 
 
-class Storage:
-    """A qemu-storage-daemon that provides NBD exports as files and loop devices."""
-
-    def __init__(self) -> None:
-        monitor, other_end = socket.socketpair()
-        chardev = f"socket,id=qmp,fd={other_end.fileno()}"
-        self.process = subprocess.Popen(
-            [*DIE_WITH_PARENT, "qemu-storage-daemon", "--chardev", chardev, "--monitor", "qmp"],
-            pass_fds=[other_end.fileno()],
-        )
-        other_end.close()
-        self._monitor = monitor.makefile("rw")
-        self._connections: dict[str, str] = {}
-        self._loop_devices: dict[str, str] = {}
-        self._execute("qmp_capabilities", {})
-
-    def _execute(self, command: str, arguments: dict[str, Any]) -> None:
-        print(json.dumps({"execute": command, "arguments": arguments}), file=self._monitor)
-        self._monitor.flush()
-        while "return" not in (reply := json.loads(self._monitor.readline())):
-            assert "error" not in reply, (command, reply)
-
-    def _connect(self, disk: Disk) -> dict[str, Any]:
-        node = self._connections[disk.device] = f"n{uuid.uuid4().hex[:16]}"
-        self._execute("blockdev-add", blockdev_add_options(disk, node))
-        return reopen_options(disk, disk.device, node)
-
-    def add_file(self, disk: Disk) -> Path:
-        """Connect to a disk and return the file that shows it."""
-        path = Path(disk.device).absolute()
-        path.touch()
-        self._execute("blockdev-add", self._connect(disk))
-        export = {"type": "fuse", "id": disk.device, "node-name": disk.device, "writable": True}
-        self._execute("block-export-add", export | {"mountpoint": str(path), "allow-other": "off"})
-        return path
-
-    def add_device(self, disk: Disk) -> Path:
-        """Connect to a disk and return its loop device."""
-        device = run("losetup", "--find", "--show", "--direct-io=on", self.add_file(disk))
-        os.open(device, os.O_RDONLY)
-        run("losetup", "--detach", device)  # This takes effect when the last user closes it.
-        self._loop_devices[disk.device] = device
-        return Path(device)
-
-    def grow(self, disk: Disk) -> None:
-        """Reconnect a disk, because NBD announces the size only once, and resize its device."""
-        old_node = self._connections[disk.device]
-        self._execute("blockdev-reopen", {"options": [self._connect(disk)]})
-        self._execute("blockdev-del", {"node-name": old_node})
-        while Path(disk.device).stat().st_size < disk.size_bytes:  # FUSE caches the size briefly.
-            time.sleep(0.1)
-        run("losetup", "--set-capacity", self._loop_devices[disk.device])
-
-
-def mount_root(boot_disk: Path) -> Path:
+def mount_root(boot_disk: Disk) -> Path:
     """Mount the overlay that a boot disk names, with the file systems of engine_boot.sh."""
-    with boot_disk.open("r+b", buffering=0) as disk:
-        lower, *layers = disk.read(HEADER_BYTES).rstrip(b"\0").decode().split("\n")
-        if not layers:
-            layers = [f"layer-{uuid.uuid4().hex}"]
-            os.pwrite(disk.fileno(), f"{lower}\n{layers[0]}".encode(), 0)
-            os.fsync(disk.fileno())
+    export = Export(boot_disk)
+    lower, *layers = export.call(READ, HEADER_BYTES).rstrip(b"\0").decode().split("\n")
+    if not layers:
+        layers = [f"layer-{uuid.uuid4().hex}"]
+        export.call(
+            WRITE, HEADER_BYTES, f"{lower}\n{layers[0]}".encode().ljust(HEADER_BYTES, b"\0")
+        )
+        export.call(FLUSH, 0)
+    export.close()
     root, upper, work = Path("root"), Path(layers[0], "upper"), Path(layers[0], "work")
     for path in (root, upper, work):
         path.mkdir(parents=True, exist_ok=True)
@@ -157,10 +99,6 @@ def show_disk(root: Path, disk: Disk, device: Path) -> None:
         (attributes / name).symlink_to(f"/sys/class/block/{device.name}/{name}")
 
 
-def load_domain() -> Domain:
-    return msgspec.json.decode(Path(DOMAIN_FILE).read_bytes(), type=Domain)
-
-
 def main(directory: str, host_namespace: str) -> None:
     """Run the guest that `directory` defines until it powers off."""
     os.chdir(directory)
@@ -169,11 +107,12 @@ def main(directory: str, host_namespace: str) -> None:
     for number in (signal.SIGTERM, signal.SIGUSR1):
         signal.signal(number, lambda number, _: pending.add(number))
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
-    domain, storage = load_domain(), Storage()
+    domain = msgspec.json.decode(Path(DOMAIN_FILE).read_bytes(), type=Domain)
     boot_disk = next(disk for disk in domain.disks if disk.boot_index == 0)
-    root = mount_root(storage.add_file(boot_disk))
-    for disk in set(domain.disks) - {boot_disk}:
-        show_disk(root, disk, storage.add_device(disk))
+    root = mount_root(boot_disk)
+    devices = {disk.device: BlockDevice(disk) for disk in domain.disks if disk != boot_disk}
+    for device in devices.values():
+        show_disk(root, device.export.disk, device.path)
     connect_port(host_namespace, domain.interfaces[0].tap, domain.interfaces[0].mac)
     identity = root / "run/ringstack/guest.json"
     identity.parent.mkdir()
@@ -187,9 +126,8 @@ def main(directory: str, host_namespace: str) -> None:
     while not select.select([exit_event], [], [], 0.2)[0]:
         if signal.SIGUSR1 in pending:
             pending.remove(signal.SIGUSR1)
-            for disk in load_domain().disks:
-                if disk.boot_index != 0:
-                    storage.grow(disk)
+            for device in devices.values():
+                device.grow()
         if signal.SIGTERM in pending:  # Repeated, because the init may not handle it yet.
             subprocess.run(["pkill", "--parent", str(guest.pid)], check=False)
     Path(STOPPED_FILE).touch()

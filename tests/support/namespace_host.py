@@ -153,9 +153,6 @@ class NamespaceHypervisor:
         await self.define(msgspec.structs.replace(self._domain(server_id), disks=disks))
 
     async def resize_disk(self, server_id: str, disk: Disk) -> None:
-        domain = self._domain(server_id)
-        disks = tuple(disk if old.device == disk.device else old for old in domain.disks)
-        await self.define(msgspec.structs.replace(domain, disks=disks))
         self._signal(server_id, signal.SIGUSR1)
 
     async def console_log(self, server_id: str) -> bytes:

@@ -49,7 +49,7 @@ class Server:
         until(lambda: self.show()["status"] == status, status)
 
     def wait_for_boot(self, number: int, status: str = "ACTIVE") -> None:
-        until(lambda: self.count("obtained") >= number, f"the DHCP lease of boot {number}", 200)
+        until(lambda: self.count("obtained") >= number, f"the DHCP lease of boot {number}")
         self.wait_for(status)
 
     def act(self, action: str, body: object = None) -> None:
@@ -82,6 +82,8 @@ def test_namespace_host_runs_the_life_cycle_of_a_server(tmp_path: Path) -> None:
     with engine_cloud(tmp_path, ["postgresql"]) as cloud:
         server = Server(cloud)
         assert server.run("ls /etc/ssl/private; grep -v '^[^:]*:[*!]' /etc/shadow || true") == ""
+        write = "head -c 16M /dev/urandom | tee /tmp/random > /dev/vdb"
+        server.run(f"{write} && blockdev --flushbufs /dev/vdb && cmp -n 16M /tmp/random /dev/vdb")
         mount = "mkdir -p /data && mount /dev/vdb /data"
         server.run(f"mke2fs -qt ext4 /dev/vdb && {mount} && touch /data/synced /root/old && sync")
         volume_id = server.show()["os-extended-volumes:volumes_attached"][0]["id"]
@@ -90,7 +92,8 @@ def test_namespace_host_runs_the_life_cycle_of_a_server(tmp_path: Path) -> None:
         path = f"/volume/v3/volumes/{volume_id}/action"
         cloud.call("POST", path, {"os-extend": {"new_size": 2}})
         until(lambda: int(server.run("cat /sys/block/vdb/size")) == 2 << 21, "the larger disk")
-        server.run("resize2fs /dev/vdb && sync && touch /data/unsynced")
+        server.run("dd if=/dev/zero of=/dev/vdb seek=2047 bs=1M count=1 oflag=direct,sync")
+        server.run("touch /data/unsynced")
         cloud.cut_power(server.id)
         server.wait_for_boot(2)
         assert server.run(f"{mount} && ls /data").split() == ["lost+found", "synced"]
