@@ -219,7 +219,8 @@ def test_promotion_waits_for_the_replica_and_moves_the_address(cloud: LifecycleH
     cloud.send("PUT", f"/instances/{other}", {"instance": {"replica_of": ""}})
     cloud.settle()
     assert cloud.engines[other].desired["role"] == "primary"
-    assert cloud.engines[new].desired["replica_ids"] == [old]
+    # The source releases the slot at the reconciler's next sweep.
+    cloud.wait_until(lambda: cloud.engines[new].desired["replica_ids"] == [old], 15)
 
 
 @pytest.mark.long
