@@ -92,7 +92,7 @@ def test_namespace_host_runs_the_life_cycle_of_a_server(tmp_path: Path) -> None:
         path = f"/volume/v3/volumes/{volume_id}/action"
         cloud.call("POST", path, {"os-extend": {"new_size": 2}})
         until(lambda: int(server.run("cat /sys/block/vdb/size")) == 2 << 21, "the larger disk")
-        server.run("dd if=/dev/zero of=/dev/vdb seek=2047 bs=1M count=1 oflag=direct,sync")
+        server.run(f"umount /data && resize2fs -f /dev/vdb && {mount} && sync")
         server.run("touch /data/unsynced")
         cloud.cut_power(server.id)
         server.wait_for_boot(2)
