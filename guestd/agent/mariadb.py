@@ -143,6 +143,7 @@ class MariaDB(DatabaseEngine):
             "ssl_cert": f"{RUN_DIRECTORY}/certificate.pem",
             "skip_name_resolve": 1,
             "local_infile": 0,
+            "symbolic_links": 0,  # Otherwise any user could write files with DATA DIRECTORY.
             "secure_file_priv": "/dev/null",
             "read_only": 1,
             "server_id": int(digest(self.desired["instance_id"]), 16) % (2**32 - 1) + 1,

@@ -57,13 +57,14 @@ STANDBY_LIMITS = {
     "max_prepared_xacts": ("max_prepared_transactions", 0),
     "max_locks_per_xact": ("max_locks_per_transaction", 64),
 }
+# The server's own `pending_restart` stays set after a pending value is removed again.
+RESTART_SETTINGS = ("autovacuum_max_workers", "shared_buffers", *dict(STANDBY_LIMITS.values()))
 STATUS_QUERY = f"""
 SELECT current_setting('server_version') AS version, pg_is_in_recovery() AS is_standby,
   CASE WHEN pg_is_in_recovery() THEN greatest(pg_last_wal_replay_lsn(), pg_last_wal_receive_lsn())
     ELSE pg_current_wal_flush_lsn() END - '0/0' AS position,
   CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS is_paused,
   (SELECT status FROM pg_stat_wal_receiver) AS receiver,
-  (SELECT bool_or(pending_restart) FROM pg_settings) AS restart_required,
   (SELECT rolcanlogin FROM pg_authid WHERE rolname = '{ROOT_USER}') AS root_enabled"""
 DATABASES_QUERY = """
 SELECT datname FROM pg_database WHERE datname NOT IN ('postgres', 'template0', 'template1')"""
@@ -114,6 +115,8 @@ class PostgreSQL(DatabaseEngine):
     stop_signal = signal.SIGINT
     directory = MOUNT_POINT / "postgresql"
     _standby_minimums: dict[str, int]
+    _restart_values: list[object]
+    _values_at_start: list[object]
 
     def initialize(self, directory: Path) -> None:
         options = ("--data-checksums", "--no-sync", "--encoding=UTF8", "--locale=C.UTF-8")
@@ -135,6 +138,7 @@ class PostgreSQL(DatabaseEngine):
                 label: int(value) for label, value in re.findall(r"(\w+) setting: +(\d+)", control)
             }
         self._write_configuration()
+        self._values_at_start = self._restart_values
         return [_program("postgres"), f"--config-file={CONFIG_FILE}"]
 
     def reconfigure(self, *, has_new_tls: bool) -> None:
@@ -173,6 +177,7 @@ class PostgreSQL(DatabaseEngine):
         for label, (name, default) in STANDBY_LIMITS.items():
             minimum = self._standby_minimums.get(label, 0)
             settings[name] = max(int(desired["settings"].get(name, default)), minimum)
+        self._restart_values = [settings.get(name) for name in RESTART_SETTINGS]
         password = ""
         if desired["role"] == "replica":
             password = f"*:*:*:*:{self.replication_password}\n"
@@ -305,7 +310,7 @@ class PostgreSQL(DatabaseEngine):
             "position": int(status["position"]),
             "replication": "",
             "replication_error": "",
-            "restart_required": status["restart_required"] == "t",
+            "restart_required": self._restart_values != self._values_at_start,
             "root_enabled": status["root_enabled"] == "t",
             "databases": client.column(f"{DATABASES_QUERY} ORDER BY 1 LIMIT {LIST_ROWS_MAX}"),
             "users": group_grants(users),

@@ -84,7 +84,7 @@ class Lab:
 
     def close(self) -> None:
         for guest in self.guests:
-            guest.cut_power()
+            guest.kill()
             guest.volume.unlink()
         self.switch.communicate()
 
@@ -160,17 +160,24 @@ class Guest:
 
     def cut_power(self) -> None:
         """End all processes, and discard the data that the guest has not written to its volume."""
+        survivor = self.volume.with_name("survivor")
+        self.copy_volume(survivor, resume=False)
+        self.kill()
+        survivor.replace(self.volume)
+
+    def kill(self) -> None:
         if self.process.poll() is None:
-            survivor = self.volume.with_name("survivor")
-            self.copy_volume(survivor, then="KILL")
             os.kill(self.pid, signal.SIGKILL)
             self.process.communicate()
-            survivor.replace(self.volume)
 
-    def copy_volume(self, target: Path, then: str = "CONT") -> None:
-        self.shell("kill -STOP -1; true")
+    def copy_volume(self, target: Path, *, resume: bool = True) -> None:
+        """Copy the device while the server's processes in this guest's namespace are paused."""
+        user = "mysql" if self.lab.engine == "mariadb" else "postgres"
+        send = f"setpriv --reuid {user} sh -c 'kill -s %s -- -1; true'"
+        self.shell(send % "STOP")
         run("cp", "--sparse=always", self.volume, target)
-        self.shell(f"kill -{then} -1; true")
+        if resume:
+            self.shell(send % "CONT")
 
     def call(self, *request: object) -> Any:
         assert self.process.stdin and self.process.stdout

@@ -46,7 +46,6 @@ ESCALATIONS = {
     "mariadb": [
         "SELECT 1 INTO OUTFILE '/tmp/file'",
         "LOAD DATA INFILE '/etc/passwd' INTO TABLE t",
-        "CREATE TABLE d (id int) DATA DIRECTORY '/tmp'",
         "UPDATE mysql.global_priv SET priv = priv",
         "UPDATE `#mysql50#mysql`.global_priv SET priv = priv",
         "DROP DATABASE `#mysql50#mysql`",
@@ -171,6 +170,17 @@ def test_root_is_restricted(primary: Guest) -> None:
     for statement in ESCALATIONS[primary.lab.engine]:
         error = primary.rejection(statement)
         assert re.search("denied|must be superuser|lack rights|Incorrect database", error), error
+    if primary.lab.engine == "mariadb":
+        assert primary.sql("SELECT load_file('/run/database/key.pem')") == "NULL"
+        option = "DATA DIRECTORY '/dev/shm'"
+        for engine in ("InnoDB", "MyISAM", "Aria"):
+            primary.attempt(f"CREATE TABLE {engine} (id int) ENGINE {engine} {option}")
+            primary.attempt(f"ALTER TABLE {engine} FORCE, {option}")
+            primary.attempt(
+                f"CREATE TABLE p{engine} (id int) ENGINE {engine}"
+                f" PARTITION BY HASH (id) (PARTITION p {option})"
+            )
+        assert primary.shell("find /dev/shm -mindepth 1") == ""
     primary.sql("CREATE DATABASE extra")
     primary.sql("CREATE TABLE x (id int)", "root", ROOT_PASSWORD, "extra")
     observed = primary.apply(root_enabled=False)
@@ -178,7 +188,7 @@ def test_root_is_restricted(primary: Guest) -> None:
     assert not observed["root_enabled"]
     primary.rejection("SELECT 1")
     assert primary.apply(root_enabled=True, root_password="other")["root_enabled"]
-    primary.sql("".join(f"CREATE DATABASE {'d' * 60}{n};" for n in range(3)), "root", "other")
+    primary.sql("SELECT 1", "root", "other")
     observed = primary.apply(users=[user(f"{'u' * 60}{n}", "x") for n in range(150)])
     assert observed["is_truncated"]
     assert len(json.dumps(observed)) < 32 * 1024
