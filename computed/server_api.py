@@ -223,10 +223,12 @@ class ServerAPI:
         flavor_id: str,
         *,
         start: bool = False,
+        keep_root_size: bool = False,
     ) -> None:
         """Resize a server. It then has the status VERIFY_RESIZE until confirmed or reverted.
 
-        With `start`, the server is started instead, and the resize is confirmed.
+        With `start`, the server is started instead, and the resize is confirmed. With
+        `keep_root_size`, a flavor with a smaller disk is accepted, and the root disk is unchanged.
         """
         for rule in ("servers:start", "servers:confirm_resize") if start else ():
             await get_unlocked_server(db, self._caller(context), server_id, rule)
@@ -236,7 +238,7 @@ class ServerAPI:
             raise invalid("When resizing, instances must change flavor!")
         old = row["flavor"]
         new = flavors.embedded_flavor(await create_request.get_flavor(db, context, flavor_id))
-        if row["image_id"] and new["disk_gb"] < old["disk_gb"]:
+        if row["image_id"] and new["disk_gb"] < old["disk_gb"] and not keep_root_size:
             if new["disk_gb"] == 0:
                 raise invalid("Resize to zero disk flavor is not allowed.")
             raise invalid("Resizing down: a disk cannot shrink.")

@@ -345,7 +345,9 @@ async def resize_flavor(
         )
     await QUOTA.check(db, row["project_id"], {"ram": ram_mb - row["ram_mb"]})
     context = await service.guests.context(db)
-    await service.servers.resize(db, context, guest.server_id, flavor_id, start=True)
+    await service.servers.resize(
+        db, context, guest.server_id, flavor_id, start=True, keep_root_size=True
+    )
     target = {"boot_id": guest.boot_id, "flavor_id": flavor_id, "ram_mb": ram_mb}
     await _begin(db, service, row, "RESIZE", "replace_server", **target)
 

@@ -99,7 +99,8 @@ def test_rollback_keeps_a_larger_volume(site: DatabaseSite) -> None:
     path = f"{INSTANCES}/{completed_ids(site, site.make(template()))['db']}"
     failing = template(size=2, flavor="f2")
     failing["resources"]["last"] = resource("OS::Heat::TestResource", "db", fail=True)
-    assert site.change(failing, disable_rollback=False)["stack_status"] == "ROLLBACK_COMPLETE"
+    stack = site.change(failing, disable_rollback=False)
+    assert stack["stack_status"] == "ROLLBACK_COMPLETE", stack["stack_status_reason"]
     instance = call_service(site, "GET", path)["instance"]
     assert (instance["flavor"]["id"], instance["volume"]["size"]) == ("1", 2)
 
