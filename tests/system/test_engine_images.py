@@ -1,6 +1,6 @@
 """Engine images boot and stop cleanly, and the namespace host behaves like a real host.
 
-The servers are not managed guests, so their bootstrap exits and the init keeps restarting it.
+A `Server` is not a managed guest, so its bootstrap exits and the init keeps restarting it.
 """
 
 from __future__ import annotations
@@ -109,3 +109,36 @@ def test_namespace_host_runs_the_life_cycle_of_a_server(tmp_path: Path) -> None:
         server.wait_for_boot(5)
         assert server.run(f"{mount} && ls /root /data/synced") == "/data/synced\n\n/root:"
         server.check_network_and_stop()
+
+
+@pytest.mark.parametrize("engine", ["postgresql", "mariadb"])
+def test_bootstrap_runs_the_agent_and_the_init_restarts_it(tmp_path: Path, engine: str) -> None:
+    with engine_cloud(tmp_path, [engine]) as cloud:
+        project_id = cloud.installation.secrets().account.removeprefix("AUTH_")
+        path = f"/database/v1.0/{project_id}/instances"
+        flavors = cloud.call("GET", "/compute/v2.1/flavors")["flavors"]
+        network = cloud.call("GET", "/network/v2.0/networks?name=private")["networks"][0]
+        request = {
+            "name": "shop",
+            "flavorRef": next(flavor["id"] for flavor in flavors if flavor["name"] == "small"),
+            "volume": {"size": 1},
+            "datastore": {"type": engine},
+            "nics": [{"net-id": network["id"]}],
+            "databases": [{"name": "shop"}],
+            "users": [{"name": "app", "password": "secret-1", "databases": [{"name": "shop"}]}],
+        }
+        path += "/" + cloud.call("POST", path, {"instance": request})["instance"]["id"]
+        until(lambda: cloud.call("GET", path)["instance"]["status"] == "ACTIVE", "the instance")
+        address = cloud.call("GET", path)["instance"]["ip"][0]
+        query = {
+            "postgresql": ("psql", f"postgresql://app:secret-1@{address}/shop", "-Atc"),
+            "mariadb": ("mariadb", f"-h{address}", "-uapp", "-psecret-1", "-Ne"),
+        }[engine]
+        client = cloud.client()
+        assert client.run(*query, "SELECT 6 * 7").stdout == "42\n"
+
+        server_id = cloud.call("GET", "/compute/v2.1/servers?all_tenants=1")["servers"][0]["id"]
+        cloud.run_in_guest(server_id, "pkill -KILL --parent 1 python3")
+        until(lambda: cloud.console_log(server_id).count("starting the agent") == 2, "a restart")
+        until(lambda: client.run(*query, "SELECT 1", check=False).stdout, "the engine")
+        assert "Z" not in cloud.run_in_guest(server_id, "ps -o state= --ppid 1")
