@@ -18,6 +18,7 @@ log = logging.getLogger("ringstack.spark")
 IDLE_INTERVAL_S = 15.0
 BUSY_INTERVAL_S = 2.0
 PAUSE_S = 0.2  # Limits the rate of passes that guests can cause with their reports.
+PAUSE_FACTOR = 3  # A pass without progress is followed by a pause this many times as long.
 INTERRUPTION_US = 120_000_000
 
 
@@ -68,16 +69,17 @@ class Loop:
 
 async def run_forever(service: Service) -> None:
     """Run reconcile passes until cancelled."""
-    loop = Loop(service)
+    loop, clock = Loop(service), asyncio.get_running_loop().time
     service.guests.on_report(lambda _: service.wake() if loop.has_runs else None)
     while True:
         service.woken.clear()
+        start_s = clock()
         try:
             if await loop.run_pass():
                 continue
         except (RingstackError, sa.exc.SQLAlchemyError) as error:
             log.warning("the pass over job runs failed and will be retried: %s", error)
-        await asyncio.sleep(PAUSE_S)
+        await asyncio.sleep(min(PAUSE_S + PAUSE_FACTOR * (clock() - start_s), BUSY_INTERVAL_S))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(BUSY_INTERVAL_S if loop.has_runs else IDLE_INTERVAL_S):
                 await service.woken.wait()

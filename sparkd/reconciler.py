@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 
+import sqlalchemy as sa
+
 from core.api.fault import Fault
 from core.errors import Refused, Unavailable
 from core.sql import rows
@@ -16,13 +18,12 @@ from sparkd.decisions import Facts, Step, decide, failure
 from sparkd.service import Service
 from sparkd.steps import Transaction
 from sparkd.tables import (
-    HOLDS_SERVERS,
     QUOTA,
     RunRow,
     application,
+    held_sizes,
     job_run,
     size_of,
-    unfinished_runs,
 )
 
 log = logging.getLogger("ringstack.spark")
@@ -41,8 +42,8 @@ async def advance(service: Service, run_id: str, watched_since_us: int) -> bool:
     if facts is None or (step := decide(facts)) is None:
         return False
     try:
-        await _prepare_store(service, facts.run, step)
-        await _commit(service, facts, step, step)
+        if await _prepare_store(service, facts.run, step):
+            await _commit(service, facts, step, step)
     except (Refused, Unavailable) as error:
         # The start deadline limits the retries of `launch`. A queued run holds nothing.
         is_retried = isinstance(error, Unavailable) and (
@@ -63,10 +64,10 @@ async def _commit(service: Service, earlier: Facts, decided: Step, step: Step) -
             await Transaction(service, db, facts, step).apply()
 
 
-async def _prepare_store(service: Service, run: RunRow, step: Step) -> None:
-    """Do the idempotent work in the object store that must precede a step."""
+async def _prepare_store(service: Service, run: RunRow, step: Step) -> bool:
+    """Do the idempotent work in the object store that precedes a step; False if some remains."""
     if (store := service.store) is None:
-        return
+        return True
     try:
         async with asyncio.timeout(STORE_TIMEOUT_S):
             if step.action == "admit":
@@ -75,9 +76,10 @@ async def _prepare_store(service: Service, run: RunRow, step: Step) -> None:
                     account = ACCOUNT_PREFIX + run["project_id"]
                     await store.create_container(account, bucket, policy=None, change={})
             elif step.action == "abort_uploads":
-                await upload_cleanup.abort_uploads_of(store, service.env, run["grant_id"])
+                return await upload_cleanup.abort_uploads_of(store, service.env, run["grant_id"])
     except TimeoutError:
         raise Unavailable("Timeout", "the object store did not finish in time") from None
+    return True
 
 
 async def _read_facts(
@@ -94,14 +96,17 @@ async def _read_facts(
 
 async def _obstacle(db: Connection, run: RunRow) -> str:
     """Return the reason why a queued run cannot start now, or ""."""
+    columns = job_run.c
+    is_sibling = columns.application_id == run["application_id"]
+    queue = sa.select(columns.id).where(
+        is_sibling, columns.phase == "queued", columns.outcome == ""
+    )
+    first = await rows.fetch_values(db, queue.order_by(columns.created_us, columns.id).limit(1))
+    if first != [run["id"]]:
+        return "Waiting for earlier job runs of the application."
     parent = await rows.by_id(db, application, run["application_id"])
     assert parent is not None, "the runs of a deleted application have an outcome"
-    runs = await unfinished_runs(db, run["project_id"])
-    siblings = [other for other in runs if other["application_id"] == parent["id"]]
-    queue = [other for other in siblings if other["phase"] == "queued" and not other["outcome"]]
-    started = [other for other in siblings if other["phase"] in HOLDS_SERVERS]
-    if queue[0]["id"] != run["id"]:
-        return "Waiting for earlier job runs of the application."
+    started = await held_sizes(db, is_sibling)
     if len(started) >= capacity.scheduler_setting(parent["settings"], "maxConcurrentRuns"):
         return "Waiting because of the application's maxConcurrentRuns."
     if exceeded := capacity.exceeded_capacity(parent["settings"], size_of(run, *started)):

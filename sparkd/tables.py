@@ -45,14 +45,19 @@ class ApplicationRow(ResourceRow):
     stop_due_us: int
 
 
-class Server(TypedDict):
+class Size(TypedDict):
+    """The size of one server, or of all servers of a job run."""
+
+    vcpus: int
+    ram_mb: int
+    disk_gb: int
+
+
+class Server(Size):
     """A server that a job run needs. The first one of a run is the driver's."""
 
     guest_id: str
     flavor_id: str
-    vcpus: int
-    ram_mb: int
-    disk_gb: int
 
 
 class Plan(TypedDict):
@@ -72,7 +77,7 @@ class Plan(TypedDict):
     default_log_bucket: str
 
 
-class RunRow(ResourceRow):
+class RunRow(ResourceRow, Size):
     """A job run. `state` is the API's state, and `phase` is the reconciler's.
 
     The row has no foreign key, because the cleanup of a run outlasts the deletion of its project.
@@ -113,14 +118,20 @@ application = define_table("spark_application", metadata, ApplicationRow)
 job_run = define_table("spark_job_run", metadata, RunRow)
 
 
-def size_of(*runs: RunRow) -> dict[str, int]:
-    """Return the total `vcpus`, `ram_mb` and `disk_gb` of the servers of job runs."""
-    servers = [server for run in runs for server in run["plan"]["servers"]]
+def size_of(*sizes: Size) -> dict[str, int]:
+    """Return the total `vcpus`, `ram_mb` and `disk_gb` of servers or job runs."""
     return {
-        "vcpus": sum(server["vcpus"] for server in servers),
-        "ram_mb": sum(server["ram_mb"] for server in servers),
-        "disk_gb": sum(server["disk_gb"] for server in servers),
+        "vcpus": sum(size["vcpus"] for size in sizes),
+        "ram_mb": sum(size["ram_mb"] for size in sizes),
+        "disk_gb": sum(size["disk_gb"] for size in sizes),
     }
+
+
+async def held_sizes(db: Connection, condition: rows.Condition) -> list[Size]:
+    """Return the sizes of the matching runs that hold servers, without their large documents."""
+    columns = job_run.c
+    query = sa.select(columns.vcpus, columns.ram_mb, columns.disk_gb)
+    return await rows.fetch_as(db, Size, query.where(condition, columns.phase.in_(HOLDS_SERVERS)))
 
 
 async def unfinished_runs(db: Connection, project_id: str) -> list[RunRow]:
@@ -132,12 +143,12 @@ async def unfinished_runs(db: Connection, project_id: str) -> list[RunRow]:
 
 
 async def _usage(db: Connection, project_id: str, _user_id: str) -> dict[str, int]:
-    runs = await unfinished_runs(db, project_id)
+    in_project = job_run.c.project_id == project_id
     exists = application.c.project_id == project_id, application.c.state != "TERMINATED"
     return {
         "applications": await rows.count(db, application, *exists),
-        "job_runs": len(runs),
-        **size_of(*(run for run in runs if run["phase"] in HOLDS_SERVERS)),
+        "job_runs": await rows.count(db, job_run, in_project, job_run.c.phase.in_(UNFINISHED)),
+        **size_of(*await held_sizes(db, in_project)),
     }
 
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Sequence
 from typing import cast
+from urllib.parse import quote, unquote
 
 from core.env import Env
 from core.errors import NotFound
@@ -22,26 +24,50 @@ from store.record import UPLOADS, ListQuery, ObjectName, ObjectRow
 PAGE_ROWS = 200
 
 
-async def abort_uploads_of(store: Store, env: Env, grant: str) -> None:
+async def abort_uploads_of(store: Store, env: Env, grant: str) -> bool:
     """Abort the grant's unfinished uploads in all accounts, and delete its journal.
 
-    The call is idempotent. It raises Unavailable if it must be repeated.
+    A bucket can have any number of other uploads. A call therefore examines at most `PAGE_ROWS`
+    uploads, and stores its position in the journal. It is idempotent.
+
+    Returns:
+        False if the call must be repeated to examine further uploads.
+
+    Raises:
+        Unavailable: The store cannot be reached.
     """
     try:
         await store.update_container(upload_journal.ACCOUNT, grant, {upload_journal.CLOSED: "1"})
         journal = await store.get_container(upload_journal.ACCOUNT, grant)
     except NotFound:
-        return
-    for entry in journal.attributes:
-        if entry.startswith(upload_journal.BUCKET_PREFIX):
-            account, _, bucket = entry.removeprefix(upload_journal.BUCKET_PREFIX).partition("/")
-            with contextlib.suppress(NotFound):  # The bucket has been deleted.
-                await _abort_in_bucket(store, env, grant, account, bucket)
+        return True
+    rows_left = PAGE_ROWS
+    for entry, position in list(journal.attributes.items()):
+        if not entry.startswith(upload_journal.BUCKET_PREFIX):
+            continue
+        if rows_left <= 0:
+            return False
+        account, _, bucket = entry.removeprefix(upload_journal.BUCKET_PREFIX).partition("/")
+        query = ListQuery(marker=unquote(position.partition(":")[2]), limit=rows_left)
+        next_position = None
+        with contextlib.suppress(NotFound):  # The bucket has been deleted.
+            page = await store.list_objects(account, bucket, query, space=UPLOADS)
+            await _abort_rows(store, env, grant, account, bucket, rows=page.rows)
+            rows_left -= len(page.rows)
+            if page.truncated and page.rows:
+                next_position = f"after:{quote(page.rows[-1].name)}"
+        with contextlib.suppress(NotFound):  # Another process has finished the cleanup.
+            await store.update_container(upload_journal.ACCOUNT, grant, {entry: next_position})
+        if next_position:
+            return False
     with contextlib.suppress(NotFound):
         await store.delete_container(upload_journal.ACCOUNT, grant)
+    return True
 
 
-async def _abort_in_bucket(store: Store, env: Env, grant: str, account: str, bucket: str) -> None:
+async def _abort_rows(
+    store: Store, env: Env, grant: str, account: str, bucket: str, *, rows: Sequence[ObjectRow]
+) -> None:
     async def abort(row: ObjectRow) -> None:
         key, upload_id = upload.split_name(row.name)
         no_signature = cast("Verified", None)  # No body is read, so no signature is needed.
@@ -59,11 +85,4 @@ async def _abort_in_bucket(store: Store, env: Env, grant: str, account: str, buc
             if stored.record.attributes.get(upload.GRANT) == grant:
                 await abort_upload(call)
 
-    marker = ""
-    while True:
-        query = ListQuery(marker=marker, limit=PAGE_ROWS)
-        page = await store.list_objects(account, bucket, query, space=UPLOADS)
-        await map_concurrently(page.rows, abort, concurrency=CONCURRENT_MAX)
-        if not page.truncated or not page.rows:
-            return
-        marker = page.rows[-1].name
+    await map_concurrently(rows, abort, concurrency=CONCURRENT_MAX)

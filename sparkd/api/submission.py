@@ -64,8 +64,13 @@ async def _new_run(
     shared = resources.new_resource(service, call, body, f"{parent['arn']}/jobruns", "SUBMITTED")
     queue_minutes = capacity.scheduler_setting(parent["settings"], "queueTimeoutMinutes")
     secret = service.env.random_bytes(32).hex()
+    plan = await _plan(service, db, body, parent, shared["id"], number)
+    size = size_of(*plan["servers"])
     return {
         **shared,
+        "vcpus": size["vcpus"],
+        "ram_mb": size["ram_mb"],
+        "disk_gb": size["disk_gb"],
         "settings": {
             **resources.pick(body, "name", "jobDriver", "configurationOverrides"),
             "executionRole": body["executionRoleArn"],
@@ -80,7 +85,7 @@ async def _new_run(
         "role_id": role["id"],
         "grant_id": GRANT_PREFIX + service.env.random_bytes(16).hex(),
         "secret": service.identity.vault.encrypt(secret_name(shared["id"]), secret),
-        "plan": await _plan(service, db, body, parent, shared["id"], number),
+        "plan": plan,
         "network_id": "",
         "launched_count": 0,
         "has_upload_journal": True,  # The journal is created before `admit` commits.

@@ -10,7 +10,7 @@ import pytest
 
 from core.auth.identity import Identity
 from proxy.caller import AccessKey, IamAttributes
-from proxy.s3 import upload_journal
+from proxy.s3 import upload_cleanup, upload_journal
 from proxy.s3.upload_cleanup import abort_uploads_of
 from store.record import PARTS, ListQuery
 from tests.unit.proxy.harness import BUCKET, Harness, allow, completion_body, policy_document
@@ -67,3 +67,14 @@ def test_an_upload_that_starts_during_the_cleanup_is_aborted(
     monkeypatch.setattr(upload_journal, "add_bucket", add_and_clean_up)
     assert site.s3("POST", f"{BUCKET}/a?uploads", who="run").status == 403
     assert open_keys(site) == []
+
+
+def test_each_call_examines_a_bounded_number_of_uploads(
+    site: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(upload_cleanup, "PAGE_ROWS", 2)
+    for key in "abcd":
+        site.start_upload(key, who="owner")
+    site.start_upload("e", who="run")
+    results = [site.run(abort_uploads_of(site.memory, site.env, GRANT)) for _ in range(3)]
+    assert (results, open_keys(site)) == ([False, False, True], list("abcd"))
