@@ -18,6 +18,7 @@ from databased.lifecycle.desired import Member, ReplicaSet, desired_state, ingre
 from databased.lifecycle.plan import Action
 from databased.service import Service
 from databased.tables import InstanceRow, backup, instance
+from guestd.agent.database_state import Tombstone
 from guestd.contract import Guest, GuestRequest
 from networkd.tables.router import floatingip
 
@@ -49,6 +50,17 @@ async def read_replica_set(db: Connection, service: Service, instance_id: str) -
     members = await records.replica_set(db, row)
     guests = await service.guests.get(db, [member["id"] for member in members])
     return {m["id"]: await _read_member(db, m, guests.get(m["id"])) for m in members}
+
+
+def _repeatable_tombstones(primary: Member) -> list[Tombstone]:
+    """Return the tombstones that a successor may run although the primary may have run them.
+
+    Repeating the deletion of a name that has been used again would destroy the new object. That
+    cannot be excluded for a database, because SQL can create one.
+    """
+    names = {user["name"] for user in primary.catalog["users"]}
+    tombstones = primary.row["tombstones"]
+    return [entry for entry in tombstones if entry["kind"] == "user" and entry["name"] not in names]
 
 
 @dataclass(frozen=True)
@@ -148,7 +160,7 @@ class Executor:
             if member.row["replica_of"]:
                 replica_of = "" if member.row is new else new["id"]
                 await records.update(db, service, member.row, {"replica_of": replica_of})
-        moved = ["tombstones"]
+        moved: list[str] = []
         if old["is_public"]:
             # The address keeps its clients, so their address ranges move with it.
             moved += ["is_public", "floating_ip_id", "public_address", "allowed_cidrs"]
@@ -159,8 +171,9 @@ class Executor:
             moved += ["backup_time", "backup_retention_days", "next_backup_us"]
         of_old, of_new = ({name: row.get(name) for name in moved} for row in (old, new))
         step = records.step_columns(service.now_us(), new["status"], "take_over")
+        step["tombstones"] = _repeatable_tombstones(self.member)
         await records.update(db, service, new, cast("Any", of_old | step))
-        await self._set(**of_new)
+        await self._set(**of_new, tombstones=[])
 
     async def _scheduled_backup(self) -> None:
         row, now_us = self.member.row, self.service.now_us()

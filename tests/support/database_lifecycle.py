@@ -36,6 +36,7 @@ class ModelEngine:
     started_with: tuple[int, object] = (0, None)
     is_silent: bool = False
     is_stalled: bool = False
+    deleted_names: set[str] = field(default_factory=set)
 
     @property
     def addresses(self) -> list[str]:
@@ -88,6 +89,8 @@ class LifecycleHarness(GuestHarness):
         role, replication = desired["role"], ""
         if role == "primary" and any(peer.desired["role"] == "primary" for peer in peers):
             self.violations.append(f"{guest_id} is a second writable primary")
+        if role == "primary":
+            engine.deleted_names |= {tombstone["name"] for tombstone in desired["tombstones"]}
         if role == "primary" and self.is_writing:
             self.acknowledged.append(len(self.acknowledged))
             engine.log.append(self.acknowledged[-1])

@@ -251,3 +251,18 @@ def test_ejection_stops_the_primary_and_elects_the_best_replica(cloud: Lifecycle
     assert cloud.action(old, "restart").status == 422
     cloud.delete_project("demo")
     cloud.assert_nothing_remains()
+
+
+@pytest.mark.long
+def test_new_primary_does_not_repeat_the_deletion_of_a_reused_name(cloud: LifecycleHarness) -> None:
+    old = cloud.create(databases=CONTENTS["databases"], users=[ALICE, ALICE | {"name": "bob"}])
+    new = cloud.create(replica_of=old)
+    cloud.engines[old].is_silent = True
+    for path in "databases/shop", "users/alice", "users/bob":
+        cloud.send("DELETE", f"/instances/{old}/{path}")
+    for kind, entries in CONTENTS.items():
+        cloud.send("POST", f"/instances/{old}/{kind}", {kind: entries})
+    cloud.wait(100)
+    assert cloud.action(old, "eject_replica_source").status == 202
+    cloud.wait_until(lambda: cloud.engines[new].desired["role"] == "primary", 300)
+    assert cloud.engines[new].deleted_names == {"bob"}
