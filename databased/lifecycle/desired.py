@@ -51,6 +51,11 @@ class Member:
         return "replica" if self.row["replica_of"] else "primary"
 
     @property
+    def has_failed_replication(self) -> bool:
+        """True if a replica cannot continue. Its position may belong to another history."""
+        return self.observed.get("replication") == "failed"
+
+    @property
     def addresses(self) -> list[str]:
         """The private IPv4 addresses."""
         return [ip for ip in (self.guest.addresses if self.guest else ()) if ":" not in ip]

@@ -426,8 +426,11 @@ async def promote(db: Connection, service: Service, row: InstanceRow) -> None:
     if primary is None:
         raise bad_request(f"Instance {row['id']} is not a replica.")
     for member in row, primary:
-        if not is_reporting(await _guest(db, service, member), service.now_us()):
+        guest = await _guest(db, service, member)
+        if not is_reporting(guest, service.now_us()):
             raise Fault(422, f"Instance {member['id']} does not respond. Eject a failed source.")
+        if member is row and guest.observed.get("replication") != "streaming":
+            raise Fault(422, f"Replica {row['id']} is not connected to its source. Retry later.")
     await _hold_replicas(db, service, primary, "PROMOTE")
     await _begin(db, service, primary, "PROMOTE", "hand_over", successor_id=row["id"])
     deadline_us = service.now_us() + HAND_OVER_DEADLINE_US

@@ -20,6 +20,7 @@ CERTIFICATE_RENEWAL_US = 30 * DAY_US
 FENCING_STEPS = ("hand_over", "stop_server", "elect")
 BUSY_VOLUME = ("creating", "restoring-backup", "extending", "deleting")
 AGENT_FAULT = "The instance could not apply a change: "
+REPLICATION_FAULT = "The replica has stopped following its source. Create a new replica. "
 
 Kind = Literal[
     "update",
@@ -146,6 +147,11 @@ class Planner:
         if guest.server_status in {"ERROR", "DELETED"}:
             reason = f"The server has the status {guest.server_status}. {guest.fault}".strip()
             return None if row["status"] == "ERROR" else self.fail(reason)
+        if member.role == "replica" and member.has_failed_replication:
+            reason = REPLICATION_FAULT + member.observed.get("replication_error", "")
+            return None if row["status"] == "ERROR" else self.fail(reason)
+        if row["fault"].startswith(REPLICATION_FAULT) and self._is_settled():
+            return _update(fault="")
         if row["status"] != "BACKUP" and self._is_settled():
             status = "RESTART_REQUIRED" if member.observed.get("restart_required") else "ACTIVE"
             if status != row["status"]:
@@ -225,7 +231,8 @@ class Planner:
         if not is_fenced or member.observed.get("writable", True) or final is None:
             return None
         replicas = {peer.row["id"]: peer.observed for peer in self._held_replicas()}
-        if replicas.get(successor_id, {}).get("position", -1) < final:
+        position = replicas.get(successor_id, {}).get("position", -1)
+        if position < final or successor.has_failed_replication:
             return None
         # Other replicas could not get the missing log from the successor, which has no slots yet.
         is_catching_up = any(
@@ -249,13 +256,10 @@ class Planner:
     def elect(self) -> Action | None:
         """Replace a stopped primary with the replica that has the most of its log."""
         replicas, stopped_us = self._held_replicas(), self.member.row["target"]["stopped_us"]
-        if not replicas or any(
-            peer.observed.get("replication") == "streaming"
-            and (peer.guest and peer.guest.reported_us <= stopped_us)
-            for peer in replicas
-        ):
+        if not replicas or any(p.guest and p.guest.reported_us <= stopped_us for p in replicas):
             return None
-        successor_id = max(replicas, key=lambda peer: peer.observed.get("position", -1)).row["id"]
+        candidates = [peer for peer in replicas if not peer.has_failed_replication] or replicas
+        successor_id = max(candidates, key=lambda peer: peer.observed.get("position", -1)).row["id"]
         fault = f"The instance was ejected and replaced by {successor_id}. Branch or delete it."
         columns = {"status": "ERROR", "step": "", "fault": fault, "fault_us": self.now_us}
         return Action("switch_primary", columns, successor_id)

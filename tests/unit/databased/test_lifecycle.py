@@ -266,3 +266,18 @@ def test_new_primary_does_not_repeat_the_deletion_of_a_reused_name(cloud: Lifecy
     assert cloud.action(old, "eject_replica_source").status == 202
     cloud.wait_until(lambda: cloud.engines[new].desired["role"] == "primary", 300)
     assert cloud.engines[new].deleted_names == {"bob"}
+
+
+@pytest.mark.long
+def test_diverged_replica_is_reported_and_never_becomes_primary(cloud: LifecycleHarness) -> None:
+    cloud.is_writing = True
+    primary = cloud.create()
+    diverged, intact = cloud.create(replica_of=primary), cloud.create(replica_of=primary)
+    cloud.engines[diverged].log = [-1] * 100_000
+    cloud.wait_until(lambda: cloud.row(diverged)["status"] == "ERROR", 30)
+    assert "stopped following" in cloud.row(diverged)["fault"]
+    assert cloud.action(diverged, "promote_to_replica_source").status == 422
+    cloud.engines[primary].is_silent = True
+    cloud.wait(100)
+    assert cloud.action(primary, "eject_replica_source").status == 202
+    cloud.wait_until(lambda: cloud.row(diverged)["replica_of"] == intact, 300)
