@@ -338,7 +338,7 @@ async def resize_flavor(
     db: Connection, service: Service, row: InstanceRow, flavor_id: str, ram_mb: int
 ) -> None:
     """Move an instance to another flavor, which the caller has checked."""
-    guest = await _guest(db, service, row)
+    guest = await _guest(db, service, row, "ERROR")
     if flavor_id == row["flavor_id"]:
         raise bad_request(
             f"The new flavor id must be different than the current flavor id of '{flavor_id}'."
@@ -360,8 +360,10 @@ async def resize_volume(db: Connection, service: Service, row: InstanceRow, size
             f"'{row['size_gb']}'."
         )
     for member in row, *await rows.filter_by(db, tables.instance, replica_of=row["id"]):
-        if member["size_gb"] < size_gb and (member is row or member["status"] != "SHUTDOWN"):
-            await _guest(db, service, member)
+        has_failed_to_build = not (member["step"] or member["restorable_us"])
+        is_skipped = member is not row and (has_failed_to_build or member["status"] == "SHUTDOWN")
+        if member["size_gb"] < size_gb and not is_skipped:
+            await _guest(db, service, member, "ERROR")  # A full volume may be the error's cause.
             await QUOTA.check(db, row["project_id"], {"volumes": size_gb - member["size_gb"]})
             context = await service.guests.context(db)
             await service.volumes.extend(db, context, member["volume_id"], size_gb)

@@ -281,3 +281,16 @@ def test_diverged_replica_is_reported_and_never_becomes_primary(cloud: Lifecycle
     cloud.wait(100)
     assert cloud.action(primary, "eject_replica_source").status == 202
     cloud.wait_until(lambda: cloud.row(diverged)["replica_of"] == intact, 300)
+
+
+@pytest.mark.long
+def test_instance_in_error_can_get_a_larger_volume(cloud: LifecycleHarness) -> None:
+    instance_id = cloud.create()
+    cloud.engines[instance_id].is_silent = True
+    assert cloud.action(instance_id, "restart").status == 202
+    cloud.wait(2)
+    assert cloud.perform(instance_id, "reset_status")["status"] == "ERROR"
+    assert cloud.action(instance_id, "resize", {"volume": {"size": 2}}).status == 202
+    cloud.engines[instance_id].is_silent = False
+    cloud.settle()
+    assert (cloud.row(instance_id)["status"], cloud.row(instance_id)["size_gb"]) == ("ACTIVE", 2)
