@@ -37,6 +37,8 @@ async def _read_state(db: Connection, row: BackupRow) -> BackupState:
     source = await rows.by_id(db, snapshot, row["snapshot_id"])
     is_child = backup.c.parent_id == row["id"], backup.c.status != "FAILED"
     is_sibling = backup.c.instance_id == row["instance_id"]
+    is_later = backup.c.status == "COMPLETED", backup.c.created_us > row["created_us"]
+    has_schedule = instance.c.id == row["instance_id"], instance.c.backup_time != ""
     return BackupState(
         row,
         snapshot_status=source["status"] if source else "",
@@ -44,6 +46,8 @@ async def _read_state(db: Connection, row: BackupRow) -> BackupState:
         is_needed=await rows.count(db, backup, *is_child) > 0
         or await is_being_cloned(db, row["stored_id"]),
         has_obsolete_sibling=await rows.count(db, backup, is_sibling, IS_OBSOLETE) > 0,
+        is_latest=await rows.count(db, instance, *has_schedule) > 0
+        and not await rows.count(db, backup, is_sibling, *is_later),
     )
 
 

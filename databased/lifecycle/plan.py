@@ -282,6 +282,7 @@ class BackupState:
         is_needed: True while an incremental backup or a new volume depends on the stored data.
         has_obsolete_sibling: True while Block Storage could choose a failed or deleted backup of
             the same volume as the base of an incremental backup.
+        is_latest: True if the instance has a backup schedule and no later completed backup.
     """
 
     row: BackupRow
@@ -289,6 +290,7 @@ class BackupState:
     stored_status: str
     is_needed: bool
     has_obsolete_sibling: bool
+    is_latest: bool
 
 
 def next_backup_action(state: BackupState, now_us: int) -> BackupKind | None:
@@ -307,7 +309,7 @@ def next_backup_action(state: BackupState, now_us: int) -> BackupKind | None:
     if state.is_needed:
         return None
     if status == "COMPLETED":
-        return "expire" if 0 < row["expires_us"] <= now_us else None
+        return "expire" if 0 < row["expires_us"] <= now_us and not state.is_latest else None
     if row["stored_id"]:
         return None if state.stored_status in {"creating", "restoring", "deleting"} else "release"
     return "remove" if status == "DELETING" else None

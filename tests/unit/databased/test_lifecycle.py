@@ -294,3 +294,18 @@ def test_instance_in_error_can_get_a_larger_volume(cloud: LifecycleHarness) -> N
     cloud.engines[instance_id].is_silent = False
     cloud.settle()
     assert (cloud.row(instance_id)["status"], cloud.row(instance_id)["size_gb"]) == ("ACTIVE", 2)
+
+
+@pytest.mark.long
+def test_last_backup_of_a_failed_instance_does_not_expire(cloud: LifecycleHarness) -> None:
+    time = format_seconds(cloud.databases.now_us() + 120 * SECOND_US)[11:16]
+    instance_id = cloud.create(backup_schedule={"time": time, "retention_days": 1})
+    cloud.wait(150)
+    cloud.engines[instance_id].is_silent = True
+    assert cloud.action(instance_id, "restart").status == 202
+    cloud.env.advance(2 * 86_400)
+    cloud.wait(60)
+    assert cloud.row(instance_id)["status"] == "ERROR"
+    assert [row["status"] for row in cloud.table(tables.backup)] == ["COMPLETED"]
+    cloud.send("DELETE", f"/instances/{instance_id}")
+    cloud.assert_nothing_remains()
