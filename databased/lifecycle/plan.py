@@ -17,6 +17,9 @@ from databased.lifecycle.records import STEP_DEADLINE_S
 from databased.tables import BackupRow
 
 CERTIFICATE_RENEWAL_US = 30 * DAY_US
+# The time in which the agent of a new, empty instance may recover from its first error. A copy has
+# the normal deadline, because the agent also reports an error during a long crash recovery.
+BUILD_RETRY_US = 300 * SECOND_US
 FENCING_STEPS = ("hand_over", "stop_server", "elect")
 BUSY_VOLUME = ("creating", "restoring-backup", "extending", "deleting")
 AGENT_FAULT = "The instance could not apply a change: "
@@ -186,6 +189,12 @@ class Planner:
         member, guest = self.member, self.member.guest
         if guest is None or guest.server_status in {"ERROR", "DELETED"}:
             return self.fail(f"The server failed. {guest.fault if guest else ''}".strip())
+        if guest.error and not member.row["fault"]:
+            deadline_us = member.row["deadline_us"]
+            if member.row["target"].get("is_empty"):
+                deadline_us = min(deadline_us, self.now_us + BUILD_RETRY_US)
+            fault = AGENT_FAULT + guest.error[:1000]
+            return _update(fault=fault, fault_us=self.now_us, deadline_us=deadline_us)
         if not self._is_settled():
             return None
         status = "RESTART_REQUIRED" if member.observed.get("restart_required") else "ACTIVE"

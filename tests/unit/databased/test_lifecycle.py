@@ -65,11 +65,13 @@ def test_deletion_during_the_build_shows_only_shutdown(cloud: LifecycleHarness) 
 
 
 @pytest.mark.long
-def test_build_fails_at_its_deadline_with_the_agents_error(cloud: LifecycleHarness) -> None:
+def test_build_fails_early_with_the_agents_error(cloud: LifecycleHarness) -> None:
     cloud.behaviour = None
     instance_id = cloud.request_instance()
     cloud.agent(instance_id).report({"healthy": "not a boolean"}, error="mount failed")
-    cloud.settle(2000)
+    cloud.wait_until(lambda: "mount failed" in cloud.row(instance_id)["fault"], 30)
+    assert cloud.row(instance_id)["status"] == "BUILD"
+    cloud.settle(330)
     assert cloud.row(instance_id)["status"] == "ERROR"
     assert "mount failed" in cloud.row(instance_id)["fault"]
     assert cloud.action(instance_id, "restart").status == 422
