@@ -9,7 +9,7 @@ from blockd.volume_api import VolumeAPI
 from computed.server_api import ServerAPI
 from core.service.base import BaseService
 from core.settings.databases import DatabasesSettings
-from databased.tables import BILLED_KINDS, instance
+from databased.tables import BILLED_KINDS, backup, instance
 from guestd.guest_api import GuestAPI
 from networkd.port_api import PortAPI
 
@@ -31,6 +31,10 @@ class Service(BaseService):
         self.database.billed_resources += [
             (kind, instance.c[column], instance.c.project_id)
             for column, kind in BILLED_KINDS.items()
+        ]
+        self.database.billed_resources += [
+            ("volume", backup.c.stored_id, backup.c.project_id),
+            ("snapshot", backup.c.snapshot_id, backup.c.project_id),
         ]
 
     def wake_instance(self, instance_id: str) -> None:

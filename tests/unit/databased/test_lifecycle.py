@@ -135,6 +135,8 @@ def test_access_changes_the_rules_and_the_floating_ip(cloud: LifecycleHarness) -
 def test_backups_outlive_their_instance(cloud: LifecycleHarness) -> None:
     instance_id = cloud.create(**CONTENTS)
     full, clone = cloud.back_up(instance_id), cloud.back_up(instance_id, storage_driver="cinder")
+    billed = cloud.transact(lambda db: billable_resources(db, cloud.database, "volume"))
+    assert billed[cloud.row(clone, tables.backup)["stored_id"]].project_id == PROJECTS["demo"]
     incremental = cloud.back_up(instance_id, incremental=1)
     stored = cloud.row(cloud.row(incremental, tables.backup)["stored_id"], block_backup)
     assert stored["parent_id"] == cloud.row(full, tables.backup)["stored_id"]
