@@ -199,7 +199,7 @@ class Planner:
             return None
         status = "RESTART_REQUIRED" if member.observed.get("restart_required") else "ACTIVE"
         restorable_us = member.row["restorable_us"] or self.now_us
-        return _update(status=status, step="", target={}, restorable_us=restorable_us)
+        return _update(status=status, step="", target={}, restorable_us=restorable_us, fault="")
 
     take_over = settle  # The step of a new primary, for which the other members wait.
 
