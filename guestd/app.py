@@ -44,6 +44,7 @@ async def open_service(context: ServiceContext) -> Service:
     guests = GuestAPI(service)
     context.provide(GuestAPI, guests)
     context.database.billed_resources.append(("server", guest.c.server_id, guest.c.project_id))
+    context.database.billed_resources.append(("port", guest.c.port_id, guest.c.project_id))
     context.callbacks.subscribe(reject_port_delete, "port", Event.BEFORE_DELETE)
     on_project_deleted(context.database, partial(delete_project_guests, guests))
     async with context.database.write() as db:

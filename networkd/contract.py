@@ -93,6 +93,8 @@ class Port(msgspec.Struct, frozen=True):
     hostname_set_us: int = msgspec.field(default=0, name="named_us")
     migrating_to: str = ""  # A second host that wires the port during a live migration.
     former_hosts: tuple[str, ...] = ()  # The guest may still use their DHCP addresses.
+    # If a service holds the port for another project, the project whose limits on the host apply.
+    billed_project_id: str = ""
 
 
 def is_guest(port: Port, host: str) -> bool:

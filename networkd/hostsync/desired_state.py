@@ -72,6 +72,7 @@ class Rows(NamedTuple):
     wired_ports: Mapping[str, Sequence[str]] = MappingProxyType({})
     # The CIDRs behind each subnet's gateway, by subnet. Only load balancers need them.
     routed_cidrs: Mapping[str, tuple[str, ...]] = MappingProxyType({})
+    billed_projects: Mapping[str, str] = MappingProxyType({})  # By port.
 
 
 def compose(host: str, rows: Rows) -> HostState:
@@ -193,6 +194,7 @@ def _port(rows: Rows, row: PortRow) -> Port:
         hostname_set_us=row["dns_name_set_us"] if row["dns_name"] else 0,
         migrating_to=row["migrating_to"],
         former_hosts=tuple(row["former_hosts"].split()),
+        billed_project_id=rows.billed_projects.get(row["id"], ""),
     )
 
 

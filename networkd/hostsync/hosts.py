@@ -138,12 +138,25 @@ async def build_snapshot(db: Connection, service: Service, name: str) -> HostSna
             known_ids=known_ids,
             retaining_hosts=await sent_state.retaining_hosts(db),
             routed_cidrs=routed_cidrs,
+            billed_projects=await _billed_projects(db, service, on_host),
         ),
     )
     dependencies = frozenset(
         {name, *network_ids, *routers, *gateway_routers, *local_groups, *remote, *address_group_ids}
     )
     return HostSnapshot(state, dependencies, await service.changes.last(db), known_ids)
+
+
+async def _billed_projects(
+    db: Connection, service: Service, on_host: rows.Condition
+) -> dict[str, str]:
+    """Return the projects for which services hold ports on a host, by port ID."""
+    projects: dict[str, str] = {}
+    for kind, id_column, project_column in service.database.billed_resources:
+        if kind == "port":
+            query = sa.select(id_column, project_column).where(id_column == PORTS.c.id, on_host)
+            projects.update(await rows.fetch_tuples(db, query))
+    return projects
 
 
 async def _routed_cidrs(

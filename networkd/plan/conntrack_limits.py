@@ -10,6 +10,7 @@ the destination, else that of the network.
 
 On another project's network (shared or external), a project gets a separate share. An
 administrator's guests in several tenants' networks therefore do not compete with each other.
+A managed guest is charged to its user's project, not to the service project.
 
 The kernel counts by walking a list, so each share is split into buckets selected by `ct id`. With a
 single list of 16,384 entries, each new connection took 660 µs.
@@ -120,7 +121,8 @@ def table(
     projects = {network.id: network.project_id for network in networks}
     bridges = {names.bridge(key): f"{project} {project}" for key, project in projects.items()}
     guests = {
-        key: f"{port.project_id} {projects.get(port.network_id, '')}" for key, port in ports.items()
+        key: f"{port.billed_project_id or port.project_id} {projects.get(port.network_id, '')}"
+        for key, port in ports.items()
     }
     routers = {
         key: f"{project} {projects.get(network, '')}"

@@ -15,7 +15,7 @@ class MetadataPorts:
         for network in state.networks:
             for port in network.ports:
                 if port.owner and not port.owner.startswith((SERVICE_OWNER_PREFIX, BALANCER_OWNER)):
-                    self.projects[port.id] = port.project_id
+                    self.projects[port.id] = port.billed_project_id or port.project_id
                     for fixed_ip in port.addresses:
                         self._ports[network.id, fixed_ip.address] = port.id
 

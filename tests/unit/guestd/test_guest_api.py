@@ -13,6 +13,9 @@ from core.errors import Refused
 from guestd import app
 from guestd.contract import ENGINE_PROPERTY, VERSION_PROPERTY, Guest, GuestRequest, Ingress
 from guestd.tables import guest
+from networkd.hostsync.hosts import build_snapshot
+from networkd.plan.metadata_ports import MetadataPorts
+from networkd.tables.port import port as port_table
 from tests.support.guest_harness import NETWORK, PROJECTS, FakeAgent, GuestHarness
 
 NETWORKING = "/network/v2.0"
@@ -48,6 +51,16 @@ def create(harness: GuestHarness, project: str = "demo", **fields: Any) -> Guest
 
 def show(harness: GuestHarness, guest_id: str) -> Guest:
     return harness.transact(lambda db: harness.guests.get(db, [guest_id]))[guest_id]
+
+
+def test_a_host_charges_a_guest_to_the_project_of_its_user(harness: GuestHarness) -> None:
+    state = create(harness)
+    harness.wait_until(lambda: show(harness, state.id).server_status == "ACTIVE")
+    [host] = [
+        row["host"] for row in harness.networks.rows(port_table) if row["id"] == state.port_id
+    ]
+    snapshot = harness.transact(lambda db: build_snapshot(db, harness.networks.service, host))
+    assert MetadataPorts(snapshot.state).projects[state.port_id] == PROJECTS["demo"]
 
 
 def test_a_long_poll_returns_a_new_generation_and_reports_are_stored(harness: GuestHarness) -> None:
