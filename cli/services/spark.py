@@ -16,13 +16,15 @@ import botocore.session
 import click
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
-from botocore.exceptions import BotoCoreError, ClientError
+from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError
+from botocore.exceptions import ConnectionError as ConnectionFailed
 from botocore.httpsession import URLLib3Session
 
 DEFAULT_NAME = "ringstack-spark"  # Of the application and the role, and the bucket's prefix.
 RELEASE_LABEL = "emr-spark-8.0.0"
 FINAL_STATES = ("SUCCESS", "FAILED", "CANCELLED")
 POLL_INTERVAL_S = 1.0
+POLL_ATTEMPTS = 120  # A job outlasts a restart of the API, so the command must too.
 
 
 class JobClient:
@@ -96,14 +98,28 @@ class JobClient:
     def _get_output(self, run: dict[str, str]) -> dict[str, Any]:
         """Call the `output` route, which is an extension that botocore's model lacks."""
         path = "/applications/{applicationId}/jobruns/{jobRunId}/output".format(**run)
+        for _ in range(POLL_ATTEMPTS):
+            try:
+                response = self._send_get(path)
+            except (HTTPClientError, ConnectionFailed) as error:
+                reason = str(error)
+            else:
+                if response.status_code == 200:
+                    return dict(json.loads(response.content))
+                reason = response.text[:300]
+                if response.status_code < 500:
+                    break
+            time.sleep(POLL_INTERVAL_S)
+        raise click.ClickException(
+            f"could not read the output of job run {run['jobRunId']}, which continues: {reason}"
+        )
+
+    def _send_get(self, path: str) -> Any:
         request = AWSRequest("GET", self.emr.meta.endpoint_url.rstrip("/") + path)
         credentials = self._session.get_credentials().get_frozen_credentials()
         SigV4Auth(credentials, "emr-serverless", self.emr.meta.region_name).add_auth(request)
         verify = self._session.get_config_variable("ca_bundle") or True
-        response = URLLib3Session(verify=verify).send(request.prepare())
-        if response.status_code != 200:
-            raise click.ClickException(f"could not read the job's output: {response.text[:300]}")
-        return dict(json.loads(response.content))
+        return URLLib3Session(verify=verify).send(request.prepare())
 
     def _print_stream(self, name: str, output: dict[str, Any], *, is_final: bool) -> None:
         tail, end, printed = output[name]["text"].encode(), output[name]["end"], self._printed_bytes
