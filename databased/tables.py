@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Annotated, TypedDict
 
-import sqlalchemy as sa
-
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -186,19 +184,35 @@ configuration = define_table("database_configuration", metadata, ConfigurationRo
 limits = quota_table("database_quota", metadata)
 # The columns of `instance` that name billable resources, with their kinds in usage records.
 BILLED_KINDS = {"server_id": "server", "volume_id": "volume", "floating_ip_id": "floating_ip"}
+# A daily schedule with the longest retention period has this many backups at its peak.
+SCHEDULED_BACKUPS_PER_INSTANCE = 36
+
+
+async def _count_backups(db: Connection, project_id: str, condition: rows.Condition) -> int:
+    exists = backup.c.project_id == project_id, backup.c.status != "DELETING"
+    return await rows.count(db, backup, *exists, condition)
+
+
+async def free_scheduled_backups(db: Connection, project_id: str) -> int:
+    """Return how many more scheduled backups are exempt from a project's quota, or the excess < 0.
+
+    The retention period alone is no bound, because a client can move the schedule every minute.
+    """
+    instance_count = await rows.count(db, instance, instance.c.project_id == project_id)
+    scheduled_count = await _count_backups(db, project_id, backup.c.is_scheduled)
+    return instance_count * SCHEDULED_BACKUPS_PER_INSTANCE - scheduled_count
 
 
 async def _usage(db: Connection, project_id: str, _user_id: str) -> dict[str, int]:
     instances = await rows.filter_by(db, instance, project_id=project_id)
-    # Scheduled backups are bounded by their retention period.
-    is_manual = sa.and_(backup.c.project_id == project_id, ~backup.c.is_scheduled)
+    manual_count = await _count_backups(db, project_id, ~backup.c.is_scheduled)
     is_configuration = configuration.c.project_id == project_id
     return {
         "instances": len(instances),
         # A resize in progress reserves its target.
         "volumes": sum(max(row["size_gb"], row["target"].get("size_gb", 0)) for row in instances),
         "ram": sum(max(row["ram_mb"], row["target"].get("ram_mb", 0)) for row in instances),
-        "backups": await rows.count(db, backup, is_manual, backup.c.status != "DELETING"),
+        "backups": manual_count + max(0, -await free_scheduled_backups(db, project_id)),
         "configurations": await rows.count(db, configuration, is_configuration),
     }
 

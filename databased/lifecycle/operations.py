@@ -482,7 +482,8 @@ async def create_backup(  # noqa: PLR0913
     latest_id = max(bases, key=lambda base: base["created_us"])["id"] if bases else ""
     if parent_id and parent_id != latest_id:
         raise bad_request(f"Backup {parent_id} is not the instance's latest completed backup.")
-    await QUOTA.check(db, row["project_id"], {"backups": int(not is_scheduled)})
+    if not is_scheduled or await tables.free_scheduled_backups(db, row["project_id"]) <= 0:
+        await QUOTA.check(db, row["project_id"], {"backups": 1})
     now_us = service.now_us()
     backup: BackupRow = {
         "id": service.new_id(),

@@ -171,6 +171,23 @@ def test_scheduled_backups_expire_unless_they_have_children(cloud: LifecycleHarn
 
 
 @pytest.mark.long
+def test_moving_the_schedule_does_not_bypass_the_quota(
+    cloud: LifecycleHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(tables, "SCHEDULED_BACKUPS_PER_INSTANCE", 1)
+    cloud.send("PUT", f"/mgmt/quotas/{PROJECTS['demo']}", {"quotas": {"backups": 1}}, who="admin")
+    instance_id = cloud.create()
+    for _ in range(3):
+        time = format_seconds(cloud.databases.now_us() + 70 * SECOND_US)[11:16]
+        schedule = {"backup_schedule": {"time": time, "retention_days": 35}}
+        cloud.send("PUT", f"/instances/{instance_id}", {"instance": schedule})
+        cloud.wait(90)
+        cloud.settle()
+    assert len(cloud.table(tables.backup)) == 2
+    assert "scheduled backup failed" in cloud.row(instance_id)["fault"]
+
+
+@pytest.mark.long
 def test_restore_to_a_time_has_the_users_of_that_time(cloud: LifecycleHarness) -> None:
     before_us = cloud.databases.now_us()
     source = cloud.create(**CONTENTS)
