@@ -9,7 +9,7 @@ instance is not ready), `OverQuota`, and the `Refused` errors of lower services.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from core.api.fault import Fault, bad_request, forbidden
 from core.json_types import JsonObject
@@ -23,6 +23,7 @@ from databased.service import Service
 from databased.tables import QUOTA, BackupRow, Catalog, DatabaseRow, InstanceRow, UserRow
 from guestd.agent.database_state import Tombstone
 from guestd.contract import Guest, GuestImage
+from networkd.db import quotas as network_quotas
 
 READY = ("ACTIVE", "RESTART_REQUIRED")
 RUNNING_BACKUP = ("NEW", "BUILDING")
@@ -32,6 +33,7 @@ BACKUP_DEADLINE_US = DAY_US
 HAND_OVER_DEADLINE_US = 300 * SECOND_US  # Short, because no instance accepts writes meanwhile.
 MAX_REPLICAS = 5
 MAX_TOMBSTONES = 200
+NETWORK_QUOTA = replace(network_quotas.QUOTA, translate=None)  # It raises OverQuota.
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -282,6 +284,10 @@ async def set_access(
     if is_public and not row["floating_ip_id"]:
         if row["status"] == "SHUTDOWN":
             check_ready(row)
+        # The address belongs to the service project, which has no quota.
+        in_project = tables.instance.c.project_id == row["project_id"]
+        count = await rows.count(db, tables.instance, in_project, tables.instance.c.is_public)
+        await NETWORK_QUOTA.check(db, row["project_id"], {"floatingip": count + 1})
         floating_ip = await resources.allocate_floating_ip(db, service, row["network_id"])
         changes["floating_ip_id"] = floating_ip["id"]
         changes["public_address"] = floating_ip["floating_ip_address"]

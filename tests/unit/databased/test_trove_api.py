@@ -209,6 +209,15 @@ def test_quotas(trove: Trove) -> None:
     trove.send(403, f"GET {path}", who="other")
 
 
+def test_public_access_needs_the_floating_ip_quota(trove: Trove) -> None:
+    path, prefix = f"/quotas/{PROJECTS['demo']}", "/network/v2.0"
+    assert trove.admin("PUT", path, {"quota": {"floatingip": 0}}, prefix=prefix).status == 200
+    public = {"access": {"is_public": True}}
+    assert "floatingip" in str(trove.send(413, f"PUT {trove.main}", {"instance": public}))
+    trove.send(413, "POST /instances", {"instance": NEW | public})
+    trove.admin("DELETE", path, prefix=prefix)
+
+
 def test_other_projects_and_readers_change_nothing(trove: Trove) -> None:
     """The rows of the access matrix are sent with the IDs of real resources."""
     instance_id = trove.show(trove.main)["id"]
