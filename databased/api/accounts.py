@@ -23,11 +23,11 @@ from core.sql.database import Connection
 from core.sql.table import Table
 from databased import datastores, tables
 from databased.api import bodies
-from databased.api.bodies import ACCOUNTS_MAX, DatabaseList, UserChanges, UserList
+from databased.api.bodies import ACCOUNTS_MAX, GRANTS_MAX, DatabaseList, UserChanges, UserList
 from databased.api.common import authorized, list_by_name, rejecting, wait_for_agents
 from databased.api.views import observed_state
 from databased.datastores import DATASTORES
-from databased.lifecycle import operations
+from databased.lifecycle import operations, records
 from databased.service import Service
 from databased.tables import DatabaseRow, InstanceRow, UserRow
 from guestd.agent.database_state import ANY_HOST, ROOT_USER, Tombstone
@@ -110,6 +110,7 @@ class _Catalog:
     row: InstanceRow
     databases: dict[str, DatabaseRow] = field(default_factory=dict)
     users: dict[str, UserRow] = field(default_factory=dict)
+    stored_user_names: set[str] = field(default_factory=set)
     tombstones: list[Tombstone] = field(default_factory=list)
 
     def user(self, reference: str) -> UserRow:
@@ -181,6 +182,7 @@ class Accounts(Component[Service]):
                     }
         for user in await rows.filter_by(db, tables.user, instance_id=instance_id):
             catalog.users[user["name"]] = user
+            catalog.stored_user_names.add(user["name"])
         return catalog
 
     async def _read(self, call: ApiRequest) -> _Catalog:
@@ -197,6 +199,7 @@ class Accounts(Component[Service]):
             yield new
             await _store(db, tables.database, instance_id, old.databases, new.databases)
             await _store(db, tables.user, instance_id, old.users, new.users)
+            await check_limits(db, new.row)
             if (password := new.row["root_password"]) != old.row["root_password"]:
                 await rows.update(
                     db,
@@ -232,7 +235,8 @@ class Accounts(Component[Service]):
             if catalog.databases.pop(name, None) is None:
                 raise Fault(404, f"Database {name[:80]} cannot be found on the instance.")
             catalog.tombstones.append(self._tombstone("database", name))
-            for user in catalog.users.values():
+            # The engine revokes the grants of users that exist only in SQL, which need no row.
+            for user in map(catalog.users.__getitem__, catalog.stored_user_names):
                 user["databases"] = [other for other in user["databases"] if other != name]
 
     async def _users(self, call: ApiRequest) -> JsonObject:
@@ -334,5 +338,15 @@ async def _store(
             await rows.delete(db, table, of_instance, table.c.name == name)
             if name in new:
                 await rows.insert(db, table, {**new[name], "instance_id": instance_id})
-    if await rows.count(db, table, of_instance) > ACCOUNTS_MAX and len(new) >= len(old):
+
+
+async def check_limits(db: Connection, row: InstanceRow) -> None:
+    """Raise Fault 413 if an instance has too many users, databases or grants.
+
+    The limits also bound the instance's history, which has a copy of these rows for each change.
+    """
+    catalog = await records.read_catalog(db, row)
+    if max(len(catalog["users"]), len(catalog["databases"])) > ACCOUNTS_MAX:
         raise Fault(413, f"An instance can have at most {ACCOUNTS_MAX} users and databases each.")
+    if sum(len(user["databases"]) for user in catalog["users"]) > GRANTS_MAX:
+        raise Fault(413, f"The users of an instance can have at most {GRANTS_MAX} grants in total.")

@@ -12,6 +12,7 @@ from core.api.fields import Flag, Integer, IpAddress, Name, QuotaLimit, ShortTex
 from core.api.validation import between, check, closed, coerce, length, matches
 
 ACCOUNTS_MAX = 200  # The number of users, of databases and of one user's grants in an instance.
+GRANTS_MAX = 1000  # The number of grants of all users of an instance.
 
 
 def _unsupported(feature: str) -> msgspec.Meta:

@@ -14,7 +14,7 @@ from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.service.base import Component
 from core.sql.database import Connection
-from databased.api import creation
+from databased.api import accounts, creation
 from databased.api.bodies import InstanceChanges, NewInstance, Rebuild, Resize, Schedule
 from databased.api.common import authorized, list_rows, wait_for_agents
 from databased.api.configurations import check_attachable
@@ -90,6 +90,7 @@ class Instances(Component[Service]):
             for number in range(1, count + 1):
                 name = new.name if count == 1 else f"{new.name[:250]}-{number}"
                 row = await operations.create_instance(db, service, replace(new, name=name))
+                await accounts.check_limits(db, row)  # A copy adds to its source's users.
                 if schedule := body.get("backup_schedule"):
                     await self._schedule(db, row, schedule)
             return {"instance": (await instance_views(db, service, call, [row]))[0]}

@@ -12,6 +12,7 @@ import yaml
 
 import databased.app
 from core.json_types import JsonObject
+from databased.api import accounts
 from tests.support.guest_harness import NETWORK, PROJECTS, GuestHarness
 
 SHOP = {"name": "shop"}
@@ -156,6 +157,17 @@ def test_lists_include_valid_objects_that_were_created_in_sql(trove: Trove) -> N
     assert trove.show(f"{trove.main}/databases") == [SHOP]
     trove.extra_report = {}
     trove.wait(2)
+
+
+def test_users_and_grants_are_bounded(trove: Trove, monkeypatch: pytest.MonkeyPatch) -> None:
+    user = {"name": "second", "password": "x"}
+    monkeypatch.setattr(accounts, "GRANTS_MAX", 1)
+    trove.send(413, f"POST {trove.main}/users", {"users": [user | {"databases": [SHOP]}]})
+    monkeypatch.setattr(accounts, "ACCOUNTS_MAX", 1)
+    trove.send(413, f"POST {trove.main}/users", {"users": [user]})
+    point = {"instanceRef": trove.show(trove.main)["id"]}
+    branch = {"name": "branch", "restorePoint": point, "users": [user]}
+    trove.send(413, "POST /instances", {"instance": branch})
 
 
 def test_root_user(trove: Trove) -> None:
