@@ -214,6 +214,12 @@ def check_database_name(datastore: Datastore, name: str) -> None:
     """Reject a database name that is malformed or reserved."""
     is_reserved = name.lower() in datastore.reserved_databases
     _check_name(datastore, "Database", name, is_reserved=is_reserved)
+    # MariaDB's grants escape each underscore, and the escaped name has the same limit.
+    limit = datastore.name_length_max
+    if datastore.name == MARIADB.name and len(name) + name.count("_") > limit:
+        raise ValueError(
+            f"Database name '{name}' is too long. Max length = {limit}, and '_' counts twice."
+        )
 
 
 def check_user(datastore: Datastore, name: str, host: str = ANY_HOST) -> None:

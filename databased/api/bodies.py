@@ -24,7 +24,11 @@ def _unsupported(feature: str) -> msgspec.Meta:
 
 
 def _to_cidr(value: object) -> object:
-    return str(ipaddress.ip_network(value, strict=False)) if isinstance(value, str) else value
+    if not isinstance(value, str):
+        return value
+    if "%" in value:  # `ipaddress` accepts any text as the zone of an IPv6 address.
+        raise ValueError("is not a valid CIDR")
+    return str(ipaddress.ip_network(value, strict=False))
 
 
 def _to_id(value: object) -> object:

@@ -104,10 +104,11 @@ def missing(resource_id: str) -> Fault:
 
 
 async def authorized(
-    db: Connection, call: ApiRequest, table: Table[Owned], row_id: str = ""
+    db: Connection, call: ApiRequest, table: Table[Owned], row_id: str | None = None
 ) -> Owned:
     """Return a visible row, by default the path's `id`, after enforcing the route's rule on it."""
-    row = await get_visible(db, call, table, row_id or call.variables["id"], missing)
+    row_id = call.variables["id"] if row_id is None else row_id
+    row = await get_visible(db, call, table, row_id, missing)
     call.allow(of={"project_id": row["project_id"]})
     return row
 

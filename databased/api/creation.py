@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 
+from computed.db import hosts
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
 from core.api.validation import InvalidField
@@ -17,6 +18,7 @@ from databased.api.common import in_project
 from databased.api.configurations import check_attachable
 from databased.api.offerings import find_flavor, find_version, versions
 from databased.lifecycle.operations import NewInstance
+from databased.lifecycle.resources import find_volume_type
 from databased.service import Service
 from databased.tables import BackupRow, InstanceRow
 from guestd.contract import GuestImage
@@ -36,6 +38,8 @@ async def resolve(db: Connection, service: Service, call: ApiRequest) -> NewInst
     flavor_id = body.get("flavorRef") or (source["flavor_id"] if source else "")
     flavor = await find_flavor(db, flavor_id, project_id, image)
     volume = body.get("volume") or {"size": source["size_gb"] if source else 0}
+    if type_name := volume.get("type"):  # A replica's volume is created after the response.
+        await find_volume_type(db, project_id, type_name)
     group_id = body.get("configuration", source and source["configuration_id"]) or ""
     if group_id:
         await check_attachable(db, group_id, project_id, image.engine)
@@ -45,7 +49,8 @@ async def resolve(db: Connection, service: Service, call: ApiRequest) -> NewInst
     names = None if source or backup else {row["name"] for row in databases}
     users = user_rows(service, project_id, image.engine, body.get("users", []), names)
     access = body.get("access", {})
-    if ":" in (zone := body.get("availability_zone") or ""):
+    zone = body.get("availability_zone") or ""
+    if zone and (":" in zone or zone not in await hosts.zones(db)):  # `zone:host` selects a host.
         raise bad_request("The requested availability zone is not available")
     return NewInstance(
         project_id=project_id,

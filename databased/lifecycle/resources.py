@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from blockd.db import volume_types
+from blockd.tables.volume_type import VolumeTypeRow
 from core.api.fault import bad_request
 from core.errors import NotFound
 from core.json_types import JsonObject
@@ -20,11 +21,17 @@ FLOATING_IPS = "/network/v2.0/floatingips"
 SERVER_GROUPS = "/compute/v2.1/os-server-groups"
 
 
-async def _type_with_history(db: Connection, service: Service, project_id: str, name: str) -> str:
-    """Return the private copy of a project's volume type that has the retention period."""
+async def find_volume_type(db: Connection, project_id: str, name: str) -> VolumeTypeRow:
+    """Return a volume type that a project may use, its default for "", or raise Fault 400."""
     base = await (volume_types.find(db, name) if name else volume_types.default_for(db, project_id))
     if base is None or not await volume_types.has_access(db, base, project_id):
         raise bad_request(f"Volume type {name} could not be found.")
+    return base
+
+
+async def _type_with_history(db: Connection, service: Service, project_id: str, name: str) -> str:
+    """Return the private copy of a project's volume type that has the retention period."""
+    base = await find_volume_type(db, project_id, name)
     history_s = service.settings.history_s
     private_name = f"database-{history_s}s-{base['id']}"
     if await volume_types.find(db, private_name) is None:

@@ -12,6 +12,7 @@ import yaml
 
 import databased.app
 from core.json_types import JsonObject
+from databased import datastores
 from databased.api import accounts
 from tests.support.guest_harness import NETWORK, PROJECTS, GuestHarness
 
@@ -107,7 +108,10 @@ def test_offerings(trove: Trove) -> None:
         ({"nics": [{"net-id": NETWORK, "ip_address": "10.0.0.99"}]}, 403, "owns a network"),
         ({"nics": [{"port-id": "x"}]}, 400, "port-id"),
         ({"availability_zone": "nova:host1"}, 400, "availability zone"),
+        ({"availability_zone": "mars"}, 400, "availability zone"),
+        ({"volume": {"size": 1, "type": "x"}}, 400, "Volume type x"),
         ({"access": {"allowed_cidrs": ["x"]}}, 400, "allowed_cidrs"),
+        ({"access": {"allowed_cidrs": ["fe80::%x; drop/64"]}}, 400, "allowed_cidrs"),
         ({"users": [{"name": "postgres", "password": "x"}]}, 400, "reserved"),
         ({"databases": [{"name": "a'b"}]}, 400, "not a valid database name"),
         ({"databases": []}, 400, "Database shop cannot be found"),
@@ -122,6 +126,16 @@ def test_invalid_instance_is_rejected(
 ) -> None:
     (fault,) = trove.send(status, "POST /instances", {"instance": NEW | changes}).values()
     assert text in fault["message"]
+
+
+def test_backup_of_an_empty_instance_id_is_not_found(trove: Trove) -> None:
+    trove.send(404, "POST /backups", {"backup": {"name": "x", "instance": ""}})
+
+
+def test_mariadb_database_name_must_fit_into_a_grant() -> None:
+    datastores.check_database_name(datastores.MARIADB, "a" * 62 + "_")
+    with pytest.raises(ValueError, match="counts twice"):
+        datastores.check_database_name(datastores.MARIADB, "a" * 63 + "_")
 
 
 def test_user_changes_are_in_effect_when_the_request_ends(trove: Trove) -> None:
