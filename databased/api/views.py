@@ -65,7 +65,9 @@ async def instance_views(
         }
         if detailed:
             view |= _details(row, guest, now_us)
-            fault = {"message": row["fault"], "created": format_time(row["fault_us"])}
+            # A fault can quote the guest, and clients print it to a terminal.
+            message = "".join(char if char.isprintable() else " " for char in row["fault"])
+            fault = {"message": message, "created": format_time(row["fault_us"])}
             optional["fault"] = row["fault"] and fault | {"details": ""}
             optional["locality"] = row["locality"]
             if group:
