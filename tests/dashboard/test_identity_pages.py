@@ -208,7 +208,7 @@ def test_limits_can_be_changed(site: ConsoleHarness, admin: ConsoleUser) -> None
     draft = Draft("", {}, etag="e")
     site.run(site.store.model.put_bytes(ObjectName(account, "c", "o"), bytes(2000), draft))
     page = admin.get(limits_path)
-    assert len(site.calls) <= API_CALLS_MAX + 1  # Five services have quotas.
+    assert len(site.calls) <= API_CALLS_MAX + 1  # The project, and six services' quotas.
     names = page.values("//input[@inputmode]/@name")
     fields = dict(zip(names, page.values("//input[@inputmode]/@value"), strict=True))
     assert (fields["Servers.ram"], fields["Objects.bytes"]) == ("50", "")
