@@ -46,6 +46,8 @@ STACK_ACTIONS = (CHECK, SUSPEND, RESUME, SNAPSHOT)
 INTERRUPTED = "The operation was interrupted."
 # Rows written by earlier versions still have the old text.
 INTERRUPTED_REASONS = (INTERRUPTED, "it was broken off")
+# The start of the reason for a failed check after which an update does not replace the resource.
+RECOVERABLE = "The resource has failed, but still has its data: "
 SIGNAL = "SIGNAL"  # The action of an event that records a signal.
 # The statuses of such an event for `SignalResource`. See `stackd.resources.creation_policy`.
 SIGNAL_STATUSES = ("SUCCESS", "FAILURE")

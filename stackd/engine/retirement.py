@@ -83,7 +83,8 @@ async def find_reusable(
         if in_place and UNSUPPORTED not in changes.values() and not (exact and changes):
             matches.insert(0, (bool(changes), context))
     for _, context in sorted(matches, key=lambda match: match[0]):
-        if not await health_problem(context):
+        problem = await health_problem(context)
+        if not problem or problem.startswith(stacks.RECOVERABLE):
             return context.row
     return None
 

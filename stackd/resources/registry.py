@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cache, partial
 from typing import Any, ClassVar
 
-from stackd.db.stacks import CHECK, DELETE_REJECTED, INTERRUPTED_REASONS
+from stackd.db.stacks import CHECK, DELETE_REJECTED, INTERRUPTED_REASONS, RECOVERABLE
 from stackd.fault import TemplateFault
 from stackd.resources import (
     alarm,
@@ -381,17 +381,20 @@ def is_broken(row: ResourceRow) -> bool:
 
     This applies if its creation failed, a check found it unhealthy, or a user marked it unhealthy.
 
-    A failed update or suspend, a rejected deletion or an interrupted check does not count, because
-    the resource still has its data. A nested stack is broken only if it was never created or was
-    marked unhealthy. Otherwise each of its resources is assessed individually.
+    A failed update or suspend, a rejected deletion, an interrupted check or a `RECOVERABLE` failure
+    does not count, because the resource still has its data. A nested stack is broken only if it
+    was never created or was marked unhealthy. Otherwise each of its resources is assessed
+    individually.
     """
     if row["status"] != "FAILED" or row["action"] in {"UPDATE", "SUSPEND", "RESUME", "SNAPSHOT"}:
         return False
     if row["action"] == "DELETE" and row["data"].get(DELETE_REJECTED):
         return False
     is_stack = row["physical_id"] and isinstance(stored_type(row), nested.NestedStack)
-    was_interrupted = row["action"] == CHECK and row["reason"] in INTERRUPTED_REASONS
-    return not (is_stack or was_interrupted) or bool(row["data"].get("marked"))
+    has_data = row["action"] == CHECK and (
+        row["reason"] in INTERRUPTED_REASONS or row["reason"].startswith(RECOVERABLE)
+    )
+    return not (is_stack or has_data) or bool(row["data"].get("marked"))
 
 
 def stored_type(row: ResourceRow) -> ResourceType:

@@ -13,7 +13,7 @@ from urllib.parse import quote
 from core.errors import Refused, Unavailable
 from core.json_types import JsonObject
 from core.sql import rows
-from stackd.db.stacks import FAILED, RESOURCES, ROLLBACK
+from stackd.db.stacks import FAILED, RECOVERABLE, RESOURCES, ROLLBACK
 from stackd.fault import TemplateFault
 from stackd.resources.base import (
     IN_PLACE,
@@ -246,6 +246,9 @@ class Instance(RestResource):
                 await self._update_user(context, existing_users[name], user)
         for name in (old_users.keys() - users.keys()) & existing_users.keys():
             await self._call(context, "DELETE", _user_path(existing_users[name]))
+        # A database that the failed update listed may be older than that update, or already in use.
+        if context.stack["action"] == ROLLBACK:
+            return
         removed = _by_name(before["databases"]).keys() - databases.keys()
         for name in removed & existing_databases.keys():
             await self._call(context, "DELETE", f"/databases/{quote(name, safe='')}")
@@ -302,6 +305,13 @@ class Instance(RestResource):
             await self._call(context, *_action_for(name, row["data"][TARGETS][name]))
             data = {**row["data"], QUEUED: remaining}
             await rows.update(db, RESOURCES, row["id"], {"data": data})
+
+    async def check_health(self, context: ResourceContext) -> None:
+        """Raise Refused if the instance has failed. The status ERROR causes no replacement."""
+        instance = await self.show(context)
+        if instance["status"] in self.failed_statuses:
+            prefix = RECOVERABLE if instance["status"] == "ERROR" else ""
+            raise Refused("Failed", prefix + self.failure_reason(instance))
 
     async def remove(self, context: ResourceContext) -> None:
         """Start deleting the instance, unless its deletion is in progress."""

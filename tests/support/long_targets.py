@@ -142,7 +142,8 @@ TARGETS = {
     ),
     "database-lifecycle": Target(
         "Database instances in virtual time: each operation, crashes and random promotions",
-        "unit/databased/test_lifecycle.py unit/databased/test_lifecycle_faults.py",
+        """unit/databased/test_lifecycle.py unit/databased/test_lifecycle_faults.py
+        unit/stackd/test_databases.py""",
         workers=2,
     ),
     "database-acceptance": Target(

@@ -94,7 +94,8 @@ def test_resizes_and_rebuilds_retain_the_volume(cloud: LifecycleHarness) -> None
         assert reply.status == status, reply
     assert cloud.row(instance_id)["status"] == "UPGRADE"
     cloud.settle()
-    for action in {"rebuild": {"image_id": image_id}}, {"reboot": {}}:
+    actions: list[Any] = [{"rebuild": {"image_id": image_id}}, {"reboot": {}}]
+    for action in actions:
         cloud.send("POST", f"/mgmt{path}/action", action, who="admin")
         cloud.settle()
         row = cloud.row(instance_id)

@@ -20,6 +20,7 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
+from tests.unit.stackd.test_actions import run_action
 from tests.unit.stackd.test_schemas import completed_ids
 
 INSTANCES = f"/database/v1.0/{PROJECTS['demo']}/instances"
@@ -95,14 +96,32 @@ def test_update_keeps_the_instance(site: DatabaseSite) -> None:
     assert call_service(site, "GET", INSTANCES)["instances"] == []
 
 
-def test_rollback_keeps_a_larger_volume(site: DatabaseSite) -> None:
+def test_rollback_keeps_a_larger_volume_and_all_databases(site: DatabaseSite) -> None:
     path = f"{INSTANCES}/{completed_ids(site, site.make(template()))['db']}"
-    failing = template(size=2, flavor="f2")
+    call_service(site, "POST", f"{path}/databases", {"databases": [{"name": "manual"}]})
+    failing = template(
+        size=2, flavor="f2", databases=[*PROPERTIES["databases"], {"name": "manual"}]
+    )
     failing["resources"]["last"] = resource("OS::Heat::TestResource", "db", fail=True)
     stack = site.change(failing, disable_rollback=False)
     assert stack["stack_status"] == "ROLLBACK_COMPLETE", stack["stack_status_reason"]
     instance = call_service(site, "GET", path)["instance"]
     assert (instance["flavor"]["id"], instance["volume"]["size"]) == ("1", 2)
+    assert {"name": "manual"} in call_service(site, "GET", f"{path}/databases")["databases"]
+
+
+@pytest.mark.long
+def test_failed_check_does_not_replace_the_instance(site: DatabaseSite) -> None:
+    instance_id = completed_ids(site, site.make(template()))["db"]
+    site.behaviour = lambda *_: {"healthy": False}
+    site.wait(5)
+    prefix = f"/database/v1.0/{PROJECTS['admin']}/instances/{instance_id}"
+    reply = site.call("POST", "/action", {"reset_status": {}}, who="admin", prefix=prefix)
+    assert reply.status == 202, reply
+    assert run_action(site, "check") == "CHECK_FAILED"
+    site.behaviour = lambda _, desired: healthy_report(desired)
+    site.wait(15)
+    assert completed_ids(site, site.change(template()))["db"] == instance_id
 
 
 @pytest.mark.parametrize(
