@@ -132,6 +132,10 @@ TARGETS = {
         "Real guests: the images of the engines, and the namespace host",
         "system/test_engine_images.py",
     ),
+    "guests-managed": Target(
+        "Real guests: the gateway of managed guests on two hosts, and a hostile guest",
+        "system/test_managed_guest.py",
+    ),
     "guests-debian": Target(
         "Real guests: Debian with cloud-init and the metadata service",
         "system/test_cloud_image.py::*[metadata-service]",
