@@ -11,7 +11,8 @@ mount -t tmpfs shm /dev/shm
 mount -t tmpfs -o mode=755 run /new/run
 mount -t sysfs sys /new/sys
 until mount -t iso9660 -o ro /dev/sr0 /config; do sleep 1; done
-install -D -m 600 /config/ringstack/guest.json /new/run/ringstack/guest.json ||
+mkdir /new/run/ringstack
+(umask 077 && cat /config/ringstack/guest.json >/new/run/ringstack/guest.json) ||
   echo "init: only the database and data processing services can start this image"
 umount /config
 mount -o move /dev /new/dev
