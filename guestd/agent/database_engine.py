@@ -153,7 +153,7 @@ class DatabaseEngine(ABC):
         with self._lock:
             self.desired = cast("DesiredState", desired)
             device = self.machine.data_device
-            # A restart fences the primary: it ends every session, whatever its privileges.
+            # A restart fences the primary: it ends every session, including privileged ones.
             is_demoted = self._may_be_writable and desired["role"] != "primary"
             is_restart = self._restart_count != desired["restart_count"] or self.needs_restart
             if is_demoted or is_restart or not self._is_running():

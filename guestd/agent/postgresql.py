@@ -108,6 +108,18 @@ def _disconnect(client: Client, user: str, condition: str = "true") -> None:
     )
 
 
+def _drop_slot(client: Client, slot: str, attempts: int = 5) -> None:
+    try:
+        client.query(
+            "SELECT pg_terminate_backend(active_pid, 5000) FROM pg_replication_slots"
+            f" WHERE slot_name = {quote(slot)}; SELECT pg_drop_replication_slot({quote(slot)})"
+        )
+    except EngineError:
+        if attempts == 1:
+            raise
+        _drop_slot(client, slot, attempts - 1)  # The replica has reconnected in between.
+
+
 class PostgreSQL(DatabaseEngine):
     """PostgreSQL 16 or later, whose CREATEROLE cannot grant access to programs or files."""
 
@@ -211,10 +223,7 @@ class PostgreSQL(DatabaseEngine):
             self._standby_minimums = {}
             self.reconfigure(has_new_tls=False)
         for slot in slots - desired_slots:
-            client.query(
-                "SELECT pg_terminate_backend(active_pid, 5000) FROM pg_replication_slots"
-                f" WHERE slot_name = {quote(slot)}; SELECT pg_drop_replication_slot({quote(slot)})"
-            )
+            _drop_slot(client, slot)
 
     def set_system_users(self, client: Client) -> None:
         if not _role_exists(client, ROOT_USER):

@@ -80,7 +80,8 @@ class Lab:
             stdout=subprocess.PIPE,
             env=ENVIRONMENT,
         )
-        assert self.switch.stdout and self.switch.stdout.readline()
+        assert self.switch.stdout
+        assert self.switch.stdout.readline()
 
     def close(self) -> None:
         for guest in self.guests:
@@ -147,7 +148,8 @@ class Guest:
             env=ENVIRONMENT,
             text=True,
         )
-        assert self.process.stdout and self.process.stdout.readline()
+        assert self.process.stdout
+        assert self.process.stdout.readline()
         pid = self.process.pid
         self.pid = int(Path(f"/proc/{pid}/task/{pid}/children").read_text())
         link = f"ip link add v{pid} up master br0 type veth peer name eth0 netns {pid}"
@@ -180,7 +182,8 @@ class Guest:
             self.shell(send % "CONT")
 
     def call(self, *request: object) -> Any:
-        assert self.process.stdin and self.process.stdout
+        assert self.process.stdin
+        assert self.process.stdout
         print(json.dumps(request), file=self.process.stdin, flush=True)
         reply = json.loads(self.process.stdout.readline())
         if "error" in reply:

@@ -15,6 +15,7 @@ import msgspec
 import pytest
 
 from databased.datastores import DATASTORES, Parameter
+from guestd.agent.database_engine import digest
 from guestd.agent.database_state import ObservedState
 from tests.support.engine_cloud import until
 from tests.support.engine_lab import ENVIRONMENT, ROOT_PASSWORD, ApplyError, Guest, Lab, run
@@ -270,8 +271,10 @@ def test_branch_has_every_commit_and_a_new_identity(primary: Guest) -> None:
     primary.apply()
     assert row_count(primary) >= acknowledged()
     replica.catch_up(primary)
-    for guest, secret in ((primary, "key.pem"), (replica, "key.pem")):
-        assert guest.shell(f"grep -rlF $(sed -n 2p /run/database/{secret}) /data || true") == ""
+    password = digest(primary.desired["replication_password"])
+    for guest in (primary, replica):
+        key_line = guest.desired["tls"]["key"].splitlines()[1]
+        assert guest.shell(f"grep -rlF -e {key_line} -e {password} /data || true") == ""
 
     second_branch = Guest(primary.lab, replica)
     assert second_branch.apply()["replication"] == ""
@@ -282,6 +285,41 @@ def test_branch_has_every_commit_and_a_new_identity(primary: Guest) -> None:
         lambda: re.search("denied|authentication", replica.call("observe")["replication_error"]),
         "the rejection of the source's replication password",
     )
+
+
+def test_fence_blocks_prepared_transactions(primary: Guest) -> None:
+    prepare, commit = "BEGIN; %s; PREPARE TRANSACTION 'x'", "COMMIT PREPARED 'x'"
+    if primary.lab.engine == "mariadb":
+        prepare, commit = "XA START 'x'; %s; XA END 'x'; XA PREPARE 'x'", "XA COMMIT 'x'"
+    else:
+        primary.apply(settings={"max_prepared_transactions": 1}, restart_count=1)
+    primary.sql(prepare % "INSERT INTO t VALUES (1)")
+    position = primary.apply(role="fenced")["position"]
+    primary.rejection(commit)
+    for statement in ("ANALYZE TABLE t", "OPTIMIZE TABLE t", "CREATE TEMPORARY TABLE u (id int)"):
+        primary.attempt(statement)
+    assert primary.call("observe")["position"] == position
+    primary.apply(role="primary")
+    primary.sql(commit)
+    assert row_count(primary) == 1
+
+
+def test_replica_fails_when_the_bounded_log_is_gone(primary: Guest) -> None:
+    replica = add_replica(primary)
+    replica.call("stop")
+    replica.kill()
+    if primary.lab.engine == "mariadb":
+        primary.sql("CREATE TABLE b (v longtext)")
+        primary.sql("INSERT INTO b VALUES (repeat('x', 8000000)); TRUNCATE b;" * 40)
+    else:
+        primary.sql(
+            "SELECT length(pg_logical_emit_message(true, '', repeat('x', 8000000))::text);" * 50
+        )
+        primary.apply(restart_count=1)  # The checkpoint removes the WAL.
+    assert primary.call("observe")["volume_used_bytes"] < 600 * 2**20
+    replica.boot()
+    replica.apply()
+    until(lambda: replica.call("observe")["replication"] == "failed", "the failure", 30)
 
 
 def test_promotion_loses_no_commit_and_has_one_writer(primary: Guest) -> None:
