@@ -423,7 +423,8 @@ async def _hold_replicas(
     for replica in await rows.filter_by(db, tables.instance, replica_of=primary["id"]):
         check_ready(replica, "ERROR", "SHUTDOWN")
         if replica["restorable_us"] and replica["status"] != "SHUTDOWN":
-            await _begin(db, service, replica, status, "await_primary")
+            had_failed = replica["fault"].startswith(records.REPLICATION_FAULT)
+            await _begin(db, service, replica, status, "await_primary", had_failed=had_failed)
             working.append(replica)
     return working
 

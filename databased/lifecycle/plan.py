@@ -13,7 +13,7 @@ from typing import Any, Literal
 from core.timestamps import SECOND_US
 from databased.lifecycle.desired import Member, ReplicaSet, digest
 from databased.lifecycle.operations import DAY_US, READY, RUNNING_BACKUP, is_reporting
-from databased.lifecycle.records import STEP_DEADLINE_S
+from databased.lifecycle.records import REPLICATION_FAULT, STEP_DEADLINE_S
 from databased.tables import BackupRow
 
 CERTIFICATE_RENEWAL_US = 30 * DAY_US
@@ -23,7 +23,6 @@ BUILD_RETRY_US = 300 * SECOND_US
 FENCING_STEPS = ("hand_over", "stop_server", "elect")
 BUSY_VOLUME = ("creating", "restoring-backup", "extending", "deleting")
 AGENT_FAULT = "The instance could not apply a change: "
-REPLICATION_FAULT = "The replica has stopped following its source. Create a new replica. "
 
 Kind = Literal[
     "update",
@@ -195,6 +194,8 @@ class Planner:
                 deadline_us = min(deadline_us, self.now_us + BUILD_RETRY_US)
             fault = AGENT_FAULT + guest.error[:1000]
             return _update(fault=fault, fault_us=self.now_us, deadline_us=deadline_us)
+        if member.has_failed_replication and is_applied(member, self.members):
+            return self.fail(REPLICATION_FAULT + member.observed.get("replication_error", ""))
         if not self._is_settled():
             return None
         status = "RESTART_REQUIRED" if member.observed.get("restart_required") else "ACTIVE"
@@ -267,7 +268,12 @@ class Planner:
         replicas, stopped_us = self._held_replicas(), self.member.row["target"]["stopped_us"]
         if not replicas or any(p.guest and p.guest.reported_us <= stopped_us for p in replicas):
             return None
-        candidates = [peer for peer in replicas if not peer.has_failed_replication] or replicas
+        # Without its source, a diverged replica reports only that it cannot connect.
+        candidates = [
+            peer
+            for peer in replicas
+            if not (peer.has_failed_replication or peer.row["target"].get("had_failed"))
+        ] or replicas
         successor_id = max(candidates, key=lambda peer: peer.observed.get("position", -1)).row["id"]
         fault = f"The instance was ejected and replaced by {successor_id}. Branch or delete it."
         columns = {"status": "ERROR", "step": "", "fault": fault, "fault_us": self.now_us}

@@ -15,6 +15,7 @@ from databased.service import Service
 from databased.tables import BILLED_KINDS, Catalog, InstanceRow, database, history, instance, user
 
 STEP_DEADLINE_S = 1800
+REPLICATION_FAULT = "The replica has stopped following its source. Create a new replica. "
 MAX_HISTORY_ROWS = 500
 
 
