@@ -17,6 +17,4 @@ mkdir /new/run/ringstack
 umount /config
 mount -o move /dev /new/dev
 mount -t proc proc /new/proc
-# Spark's scratch space is on the root disk.
-if [ -d /new/opt/spark ]; then chroot /new /usr/sbin/resize2fs /dev/vda2 & fi
 exec switch_root /new /usr/lib/ringstack/engine_init.sh

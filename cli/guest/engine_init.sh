@@ -31,6 +31,8 @@ ln -s /proc/self/fd /dev/fd
 ln -s fd/0 /dev/stdin
 ln -s fd/1 /dev/stdout
 ln -s fd/2 /dev/stderr
+# Spark's scratch space is on the root disk.
+if [ -d /opt/spark ] && [ -b /dev/vda2 ]; then resize2fs /dev/vda2 & fi
 hostname guest
 ip link set lo up
 # This returns with the first lease, and continues in the background to renew it.
