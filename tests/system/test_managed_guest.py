@@ -126,11 +126,16 @@ def test_a_guest_works_and_a_hostile_guest_reaches_nothing_else(lab: TwoNodeLab)
         (GATEWAY_ADDRESS, 443),
         *((port["fixed_ips"][0]["ip_address"], 53) for port in dhcp_ports["ports"]),
     ]
-    until(lambda: victim.show()["status"] != "BUILD", "the database", BOOT_TIMEOUT_S)
-    assert victim.show()["operating_status"] == "HEALTHY", victim.console()
     s3 = call_in_namespace(lab.network.namespace(0), lambda: signed_s3_requests(lab.alpha))
     target = {"port_id": victim.port["id"], "token": token.decode(), "endpoints": endpoints}
     add_hostile_image(lab, image["owner"], target | {"s3": s3})
+    until(
+        lambda: re.search("applied generation|Traceback", victim.console()),
+        "the agent",
+        BOOT_TIMEOUT_S,
+    )
+    assert "Traceback" not in victim.console(), victim.console()
+    until(lambda: victim.show()["operating_status"] == "HEALTHY", "the report")
     attacker = Instance(lab, "alpha", network_id, type="mariadb")
     pattern = re.compile(r"RESULTS (.*) END|Traceback")
     match = until(lambda: pattern.search(attacker.console()), "the attack", BOOT_TIMEOUT_S)
