@@ -8,6 +8,7 @@ import os
 import re
 import subprocess
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -116,6 +117,10 @@ def writing(guest: Guest, first: int = 1) -> Iterator[Callable[[], int]]:
 
 def row_count(guest: Guest) -> int:
     return int(guest.sql("SELECT count(*) FROM t"))
+
+
+def has_rows(guest: Guest, count: int) -> bool:
+    return row_count(guest) == count
 
 
 def add_replica(primary: Guest) -> Guest:
@@ -305,12 +310,18 @@ def test_fence_blocks_prepared_transactions(primary: Guest) -> None:
 
 
 def test_replica_fails_when_the_bounded_log_is_gone(primary: Guest) -> None:
+    if primary.lab.engine == "mariadb":
+        # A dead replica's connection retains its binary log file until this timeout.
+        primary.apply(settings={"net_write_timeout": 1})
     replica = add_replica(primary)
     replica.call("stop")
     replica.kill()
     if primary.lab.engine == "mariadb":
         primary.sql("CREATE TABLE b (v longtext)")
-        primary.sql("INSERT INTO b VALUES (repeat('x', 8000000)); TRUNCATE b;" * 40)
+        write = "INSERT INTO b VALUES (repeat('x', 8000000)); TRUNCATE b;"
+        primary.sql(write * 3)
+        until(lambda: "Binlog Dump" not in primary.sql("SHOW PROCESSLIST"), "the write timeout")
+        primary.sql(write * 40)
     else:
         primary.sql(
             "SELECT length(pg_logical_emit_message(true, '', repeat('x', 8000000))::text);" * 50
@@ -346,7 +357,7 @@ def test_promotion_loses_no_commit_and_has_one_writer(primary: Guest) -> None:
     candidate.sql("INSERT INTO t VALUES (-1)")
     for replica in (primary, other):
         replica.follow(candidate)
-        until(lambda guest=replica: row_count(guest) == count + 1, "the new row")  # type: ignore[misc]
+        until(partial(has_rows, replica, count + 1), "the new row")
         replica.rejection("INSERT INTO t VALUES (-2)")
 
     # Replicas continue after their primary raises a limit, and after a cancelled promotion.
