@@ -23,7 +23,7 @@ from cli.guest import engine_image
 from cli.main import find_system_tools
 from cli.services.image import publish_engine, service_project_id
 from core.installation import Installation
-from core.runtime.netns import host_namespace
+from core.runtime.netns import host_namespace, list_namespaces
 from networkd.agent.netns import call_in_namespace, command_in_namespace
 from tests.support import load_clock, tool_install
 from tests.support.namespace_guest import connect_port
@@ -86,6 +86,12 @@ class EngineCloud(RunningCloud):
         self.qemu = qemu
         self.installation = Installation(data)
         self.images: dict[str, Body] = {}
+
+    def end(self) -> None:
+        """Stop the cloud, and delete its devices and the namespaces of its clients."""
+        for name in list_namespaces(f"client-{host_namespace(self.installation)}"):
+            tool_install.run("ip", "netns", "delete", name)
+        super().end()
 
     def call(self, method: str, path: str, body: Any = None) -> Body:
         """Send a request as the administrator, or raise an error of `core.errors`."""
@@ -161,7 +167,8 @@ class EngineCloud(RunningCloud):
         fixed_ip = next(row for row in port["fixed_ips"] if "." in row["ip_address"])
         subnet = self.call("GET", f"/network/v2.0/subnets/{fixed_ip['subnet_id']}")["subnet"]
         host = host_namespace(self.installation)
-        name = f"{host}-client-{port['id'][:8]}"  # `ringstack down` deletes names with this prefix.
+        # The network agent deletes unknown namespaces whose names start with the host's.
+        name = f"client-{host}-{port['id'][:8]}"
         tool_install.run("ip", "netns", "add", name)
         call_in_namespace(
             name, lambda: connect_port(host, f"tap{port['id'][:11]}", port["mac_address"])
