@@ -38,7 +38,7 @@ class GuestRequest(msgspec.Struct, frozen=True):
 
     Attributes:
         id: A UUID that the caller chooses. The agent receives it as its identity.
-        project_id: The project of the user for whom the guest runs.
+        project_id: The user's project, which pays for the guest.
         name: The server's name.
         network_id: The caller must have checked that the user may attach ports to it.
         desired: The first desired state of the engine's module in `guestd.agent`.
