@@ -1,6 +1,7 @@
 """The routes for an instance's databases, users, grants and root user.
 
 The lists combine the rows with the agent's last report, so they include objects created in SQL.
+A report may be incomplete or outdated, so its grants are never stored.
 """
 
 from __future__ import annotations
@@ -23,7 +24,14 @@ from core.sql.database import Connection
 from core.sql.table import Table
 from databased import datastores, tables
 from databased.api import bodies
-from databased.api.bodies import ACCOUNTS_MAX, GRANTS_MAX, DatabaseList, UserChanges, UserList
+from databased.api.bodies import (
+    ACCOUNTS_MAX,
+    GRANTS_MAX,
+    DatabaseList,
+    GrantList,
+    UserChanges,
+    UserList,
+)
 from databased.api.common import authorized, list_by_name, rejecting, wait_for_agents
 from databased.api.views import observed_state
 from databased.datastores import DATASTORES
@@ -57,7 +65,7 @@ def database_rows(engine: str, entries: Sequence[bodies.DatabaseBody]) -> list[D
 
 
 def _grants(
-    engine: str, entries: Sequence[bodies.DatabaseBody], existing: Container[str] | None
+    engine: str, entries: Sequence[bodies.GrantBody], existing: Container[str] | None
 ) -> list[str]:
     names = sorted({entry["name"] for entry in entries})
     for name in names:
@@ -110,7 +118,7 @@ class _Catalog:
     row: InstanceRow
     databases: dict[str, DatabaseRow] = field(default_factory=dict)
     users: dict[str, UserRow] = field(default_factory=dict)
-    stored_user_names: set[str] = field(default_factory=set)
+    reported_grants: dict[str, set[str]] = field(default_factory=dict)  # By user name.
     tombstones: list[Tombstone] = field(default_factory=list)
 
     def user(self, reference: str) -> UserRow:
@@ -120,10 +128,21 @@ class _Catalog:
                 return user
         raise Fault(404, f"User {reference[:80]} cannot be found on the instance.")
 
+    def grants(self, user: UserRow) -> list[str]:
+        """Return the databases that the API or SQL has granted to a user."""
+        return sorted({*user["databases"], *self.reported_grants.get(user["name"], ())})
 
-def _user_view(user: UserRow) -> JsonObject:
-    databases = [{"name": name} for name in user["databases"]]
-    return {"name": user["name"], "host": user["host"], "databases": databases}
+    def user_view(self, user: UserRow) -> JsonObject:
+        """Return the representation of a user."""
+        databases = [{"name": name} for name in self.grants(user)]
+        return {"name": user["name"], "host": user["host"], "databases": databases}
+
+    def grant(self, user: UserRow, entries: Sequence[bodies.GrantBody]) -> None:
+        """Add grants to a user, or raise Fault 400 or 413."""
+        names = _grants(self.row["engine"], entries, self.databases)
+        user["databases"] = sorted({*user["databases"], *names})
+        if len(user["databases"]) > ACCOUNTS_MAX:
+            raise Fault(413, f"A user can have access to at most {ACCOUNTS_MAX} databases.")
 
 
 class Accounts(Component[Service]):
@@ -143,7 +162,7 @@ class Accounts(Component[Service]):
             ("PUT", user, "user:update", self._update_user, 202, changes),
             ("DELETE", user, "user:delete", self._delete_user, 202, None),
             ("GET", f"{user}/databases", "user_access:index", self._access, 200, None),
-            ("PUT", f"{user}/databases", "user_access:update", self._grant, 202, DatabaseList),
+            ("PUT", f"{user}/databases", "user_access:update", self._grant, 202, GrantList),
             ("DELETE", f"{user}/databases/{{name}}", "user_access:delete", self._revoke, 202, None),
             ("GET", "root", "root:index", self._root, 200, None),
             ("POST", "root", "root:create", self._enable_root, 200, None),
@@ -161,6 +180,7 @@ class Accounts(Component[Service]):
             (await self._service.guests.get(db, [instance_id])).get(row["id"])
         )
         deleted = {(tombstone["kind"], tombstone["name"]) for tombstone in row["tombstones"]}
+        revoked = {(t["name"], t["database"]) for t in row["tombstones"] if t["kind"] == "grant"}
         # The API cannot manage a reported object whose name it would reject, so it omits that.
         for name in observed.get("databases", ()):
             with suppress(Fault):
@@ -178,11 +198,15 @@ class Accounts(Component[Service]):
                         "name": name,
                         "host": host,
                         "password": "",
-                        "databases": sorted(catalog.databases.keys() & reported["databases"]),
+                        "databases": [],
+                    }
+                    catalog.reported_grants[name] = {
+                        database
+                        for database in catalog.databases.keys() & reported["databases"]
+                        if (name, database) not in revoked and ("database", database) not in deleted
                     }
         for user in await rows.filter_by(db, tables.user, instance_id=instance_id):
             catalog.users[user["name"]] = user
-            catalog.stored_user_names.add(user["name"])
         return catalog
 
     async def _read(self, call: ApiRequest) -> _Catalog:
@@ -211,10 +235,12 @@ class Accounts(Component[Service]):
         await wait_for_agents(self._service, call, [instance_id])
 
     def _tombstone(
-        self, kind: Literal["database", "user"], name: str, host: str = ANY_HOST
+        self, kind: Literal["database", "user", "grant"], name: str, host: str = ANY_HOST
     ) -> Tombstone:
         entry_id = self._service.new_id()
-        return Tombstone(id=entry_id, kind=kind, name=name, host=host, new_name="", new_host="")
+        return Tombstone(
+            id=entry_id, kind=kind, name=name, host=host, new_name="", new_host="", database=""
+        )
 
     async def _databases(self, call: ApiRequest) -> JsonObject:
         views = [{"name": name} for name in (await self._read(call)).databases]
@@ -235,16 +261,16 @@ class Accounts(Component[Service]):
             if catalog.databases.pop(name, None) is None:
                 raise Fault(404, f"Database {name[:80]} cannot be found on the instance.")
             catalog.tombstones.append(self._tombstone("database", name))
-            # The engine revokes the grants of users that exist only in SQL, which need no row.
-            for user in map(catalog.users.__getitem__, catalog.stored_user_names):
+            for user in catalog.users.values():
                 user["databases"] = [other for other in user["databases"] if other != name]
 
     async def _users(self, call: ApiRequest) -> JsonObject:
-        views = [_user_view(user) for user in (await self._read(call)).users.values()]
-        return list_by_name(call, "users", views)
+        catalog = await self._read(call)
+        return list_by_name(call, "users", list(map(catalog.user_view, catalog.users.values())))
 
     async def _user(self, call: ApiRequest) -> JsonObject:
-        return {"user": _user_view((await self._read(call)).user(call.variables["user"]))}
+        catalog = await self._read(call)
+        return {"user": catalog.user_view(catalog.user(call.variables["user"]))}
 
     async def _access(self, call: ApiRequest) -> JsonObject:
         return {"databases": (await self._user(call))["user"]["databases"]}
@@ -263,6 +289,7 @@ class Accounts(Component[Service]):
                 user = catalog.user(f"{entry['name']}@{host}" if host else entry["name"])
                 project_id = catalog.row["project_id"]
                 user["password"] = _sealed(self._service, project_id, entry["password"])
+                catalog.grant(user, entry.get("databases") or ())
 
     async def _update_user(self, call: ApiRequest) -> None:
         changes = call.body_as(UserChanges)
@@ -285,21 +312,19 @@ class Accounts(Component[Service]):
             catalog.tombstones.append(self._tombstone("user", user["name"], user["host"]))
 
     async def _grant(self, call: ApiRequest) -> None:
-        entries = call.body_as(DatabaseList)["databases"]
+        entries = call.body_as(GrantList)["databases"]
         async with self._editing(call) as catalog:
-            user = catalog.user(call.variables["user"])
-            names = _grants(catalog.row["engine"], entries, catalog.databases)
-            user["databases"] = sorted({*user["databases"], *names})
-            if len(user["databases"]) > ACCOUNTS_MAX:
-                raise Fault(413, f"A user can have access to at most {ACCOUNTS_MAX} databases.")
+            catalog.grant(catalog.user(call.variables["user"]), entries)
 
     async def _revoke(self, call: ApiRequest) -> None:
         name = call.variables["name"]
         async with self._editing(call) as catalog:
             user = catalog.user(call.variables["user"])
-            if name not in user["databases"]:
+            if name not in catalog.grants(user):
                 raise Fault(404, f"Database {name[:80]} cannot be found on the instance.")
-            user["databases"].remove(name)
+            user["databases"] = [other for other in user["databases"] if other != name]
+            revocation = self._tombstone("grant", user["name"], user["host"])
+            catalog.tombstones.append({**revocation, "database": name})
 
     async def _root(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:

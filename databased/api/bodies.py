@@ -43,8 +43,9 @@ Cidr = Annotated[str, coerce(_to_cidr)]
 Host = Annotated[str, length(0, 255), matches(r"[\w%.:/-]*")]
 
 
+@closed
 class DatabaseBody(TypedDict):
-    """A database to create, or to grant to a user."""
+    """A database to create."""
 
     name: Name
     character_set: NotRequired[ShortText | None]
@@ -54,24 +55,41 @@ class DatabaseBody(TypedDict):
 Databases = Annotated[list[DatabaseBody], length(0, ACCOUNTS_MAX)]
 
 
+@closed
+class GrantBody(TypedDict):
+    """A database to grant to a user."""
+
+    name: Name
+
+
+@closed
 class UserBody(TypedDict):
-    """A user to create, or a user's new password."""
+    """A user to create, or a user's new password and additional grants."""
 
     name: Name
     password: Password
     host: NotRequired[Host | None]
-    databases: NotRequired[Databases | None]
+    databases: NotRequired[Annotated[list[GrantBody], length(0, ACCOUNTS_MAX)] | None]
 
 
 Users = Annotated[list[UserBody], length(0, ACCOUNTS_MAX)]
 
 
+@closed
 class DatabaseList(TypedDict):
     """A body with databases."""
 
     databases: Annotated[list[DatabaseBody], length(1, ACCOUNTS_MAX)]
 
 
+@closed
+class GrantList(TypedDict):
+    """A body with databases to grant."""
+
+    databases: Annotated[list[GrantBody], length(1, ACCOUNTS_MAX)]
+
+
+@closed
 class UserList(TypedDict):
     """A body with users."""
 
@@ -227,6 +245,7 @@ class ConfigurationBody(TypedDict, total=False):
     values: Annotated[dict[str, Any], length(0, 200)]
 
 
+@closed
 class QuotaBody(TypedDict):
     """The new limits of a project."""
 

@@ -58,9 +58,13 @@ def _repeatable_tombstones(primary: Member) -> list[Tombstone]:
     Repeating the deletion of a name that has been used again would destroy the new object. That
     cannot be excluded for a database, because SQL can create one.
     """
-    names = {user["name"] for user in primary.catalog["users"]}
-    tombstones = primary.row["tombstones"]
-    return [entry for entry in tombstones if entry["kind"] == "user" and entry["name"] not in names]
+    grants = {user["name"]: user["databases"] for user in primary.catalog["users"]}
+    return [
+        entry
+        for entry in primary.row["tombstones"]
+        if (entry["kind"] == "user" and entry["name"] not in grants)
+        or (entry["kind"] == "grant" and entry["database"] not in grants.get(entry["name"], ()))
+    ]
 
 
 @dataclass(frozen=True)

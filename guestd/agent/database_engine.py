@@ -137,8 +137,8 @@ class DatabaseEngine(ABC):
         """Set a user's password, and create the user if necessary."""
 
     @abstractmethod
-    def set_grants(self, client: Client, name: str, host: str, databases: list[str]) -> None:
-        """Replace the grants of a user, if it exists."""
+    def add_grants(self, client: Client, name: str, host: str, databases: list[str]) -> None:
+        """Grant databases to a user, if it exists."""
 
     @abstractmethod
     def inspect(self, client: Client) -> ObservedState:
@@ -365,11 +365,13 @@ class DatabaseEngine(ABC):
         ensure("system users", "", self.set_system_users)
         ensure("root", "", self.set_root)
         for tombstone in desired["tombstones"]:
-            name = f"{tombstone['kind']} {tombstone['name']}"
+            kind, host = tombstone["kind"], tombstone["host"]
+            name = f"{'user' if kind == 'grant' else kind} {tombstone['name']}"
             if tombstone["id"] in record["tombstones"]:
                 continue
             if attempt(name, partial(self.apply_tombstone, client, tombstone)):
-                for aspect in ("", f"password {tombstone['host']}", f"grants {tombstone['host']}"):
+                aspects = () if kind == "grant" else ("", f"password {host}")
+                for aspect in (*aspects, f"grants {host}"):
                     digests.pop(digest(name, aspect), None)
                 record["tombstones"].append(tombstone["id"])
                 self._save(record)
@@ -381,10 +383,9 @@ class DatabaseEngine(ABC):
             name, host, grants = f"user {user['name']}", user["host"], user["databases"]
             if (password := user["password"]) is not None:
                 ensure(name, f"password {host}", self.set_password, user["name"], host, password)
-            if grants is not None:
-                if any(f"database {database}" in changed for database in grants):
-                    digests.pop(digest(name, f"grants {host}"), None)
-                ensure(name, f"grants {host}", self.set_grants, user["name"], host, grants)
+            if any(f"database {database}" in changed for database in grants):
+                digests.pop(digest(name, f"grants {host}"), None)
+            ensure(name, f"grants {host}", self.add_grants, user["name"], host, grants)
         record["digests"] = {key: value for key, value in digests.items() if key in keys}
         if errors:
             raise EngineError("Could not apply " + "; ".join(errors.values())[:800])

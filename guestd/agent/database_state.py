@@ -27,31 +27,33 @@ class User(TypedDict):
     Attributes:
         host: The client address pattern. PostgreSQL supports only `ANY_HOST`.
         password: None preserves the password of an existing user, and creates no user.
-        databases: All databases that the user may access. None preserves the grants.
+        databases: The databases to grant. Only a tombstone revokes a grant.
     """
 
     name: str
     host: str
     password: str | None
-    databases: list[str] | None
+    databases: list[str]
 
 
 class Tombstone(TypedDict):
-    """The deletion of a database or user, or the renaming of a user.
+    """The deletion of a database, user or grant, or the renaming of a user.
 
     The agent runs each `id` once, in list order, before it creates databases and users. A name may
     therefore be deleted and created again in one generation.
 
     Attributes:
         new_name: If not "", the user becomes `new_name` at `new_host` and is not deleted.
+        database: For a grant, the database that the user `name` loses, otherwise "".
     """
 
     id: str
-    kind: Literal["database", "user"]
+    kind: Literal["database", "user", "grant"]
     name: str
     host: str
     new_name: str
     new_host: str
+    database: str
 
 
 class Tls(TypedDict):

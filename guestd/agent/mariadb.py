@@ -246,6 +246,9 @@ class MariaDB(DatabaseEngine):
             for row in client.query(f"{GRANTS_QUERY} WHERE db = {quote(_pattern(name))}"):
                 _revoke(client, row["db"], row["name"], row["host"])
             client.query(f"DROP DATABASE IF EXISTS {quote(name, '`')}")
+        elif tombstone["kind"] == "grant":
+            if (pattern := _pattern(tombstone["database"])) in _grants(client, name, host):
+                _revoke(client, pattern, name, host)
         elif not tombstone["new_name"]:
             client.query(f"DROP USER IF EXISTS {_account(name, host)}")
             client.query(f"KILL CONNECTION USER {_account(name, '%')}")
@@ -263,10 +266,8 @@ class MariaDB(DatabaseEngine):
         verb = "ALTER" if _grants(client, name, host) else "CREATE"
         client.query(f"{verb} USER {_account(name, host)} {_identified_by(password)}")
 
-    def set_grants(self, client: Client, name: str, host: str, databases: list[str]) -> None:
+    def add_grants(self, client: Client, name: str, host: str, databases: list[str]) -> None:
         granted, patterns = set(_grants(client, name, host)), set(map(_pattern, databases))
-        for pattern in granted - patterns - {""}:
-            _revoke(client, pattern, name, host)
         for pattern in patterns - granted if granted else ():
             client.query(f"GRANT ALL ON {quote(pattern, '`')}.* TO {_account(name, host)}")
 

@@ -253,6 +253,12 @@ class PostgreSQL(DatabaseEngine):
             client.query(f"DROP DATABASE IF EXISTS {target} WITH (FORCE)")
         elif not _role_exists(client, name):
             return
+        elif tombstone["kind"] == "grant":
+            database = tombstone["database"]
+            if client.query(f"SELECT 1 FROM pg_database WHERE datname = {quote(database)}"):
+                source = _identifier(database)
+                client.query(f"REVOKE ALL ON DATABASE {source} FROM {target} CASCADE")
+                _disconnect(client, name, f"datname = {quote(database)}")
         elif tombstone["new_name"]:
             if tombstone["new_name"] != name:
                 client.query(f"ALTER ROLE {target} RENAME TO {_identifier(tombstone['new_name'])}")
@@ -290,14 +296,11 @@ class PostgreSQL(DatabaseEngine):
         else:
             client.query(f"CREATE {role} ADMIN {ROOT_USER}")
 
-    def set_grants(self, client: Client, name: str, host: str, databases: list[str]) -> None:
+    def add_grants(self, client: Client, name: str, host: str, databases: list[str]) -> None:
         rows = client.query(f"{GRANTS_QUERY} WHERE rolname = {quote(name)}")
         if not rows:
             return
         granted, role = {row["db"] for row in rows} - {""}, _identifier(name)
-        for database in granted - set(databases):
-            client.query(f"REVOKE ALL ON DATABASE {_identifier(database)} FROM {role} CASCADE")
-            _disconnect(client, name, f"datname = {quote(database)}")
         for database in set(databases).intersection(client.column(DATABASES_QUERY)) - granted:
             with self.connect(database=database) as session:
                 if session.query("SELECT 1 FROM pg_namespace WHERE nspname = 'public'"):

@@ -146,7 +146,10 @@ def test_users_and_databases(primary: Guest) -> None:
         primary.rejection("SELECT 1", "ann", password, forbidden)
 
     primary.apply(users=[user("bob", None, "app")], tombstones=[tombstone("user", "ann", "bob")])
-    primary.sql("SELECT 1", "bob", password, "app")
+    for granted in ("app", other):
+        primary.sql("SELECT 1", "bob", password, granted)
+    revocation = tombstone("grant", "bob")
+    primary.apply(tombstones=[revocation | {"id": db, "database": db} for db in (other, "absent")])
     primary.rejection("SELECT 1", "bob", password, other)
     primary.apply(users=[user("bob", "new", "app", "absent")])
     primary.rejection("SELECT 1", "bob", password, "app")

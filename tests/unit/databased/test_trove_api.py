@@ -173,6 +173,24 @@ def test_lists_include_valid_objects_that_were_created_in_sql(trove: Trove) -> N
     trove.wait(2)
 
 
+def test_changing_a_user_revokes_only_the_requested_grant(trove: Trove) -> None:
+    users, manual = f"{trove.main}/users", {"name": "manual", "host": "%"}
+    reported = [manual | {"databases": ["extra", "omitted"]}]
+    trove.extra_report = {"databases": ["extra"], "users": reported, "is_truncated": True}
+    trove.wait(2)
+    trove.tombstones.clear()
+    change = manual | {"password": "new", "databases": [SHOP]}
+    trove.send(400, f"PUT {users}", {"users": [change | {"database": "shop"}]})
+    trove.send(400, f"PUT {users}/manual/databases", {"databases": [SHOP | {"collate": "C"}]})
+    trove.send(202, f"PUT {users}", {"users": [change]})
+    assert change | {"databases": ["shop"]} in trove.desired["users"]
+    assert trove.show(f"{users}/manual/databases") == [{"name": "extra"}, SHOP]
+    trove.send(202, f"DELETE {users}/manual/databases/extra")
+    assert [(t["kind"], t["database"]) for t in trove.tombstones.values()] == [("grant", "extra")]
+    trove.extra_report = {}
+    trove.send(202, f"DELETE {users}/manual")
+
+
 def test_users_and_grants_are_bounded(trove: Trove, monkeypatch: pytest.MonkeyPatch) -> None:
     user = {"name": "second", "password": "x"}
     monkeypatch.setattr(accounts, "GRANTS_MAX", 1)
