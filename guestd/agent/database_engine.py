@@ -309,6 +309,8 @@ class DatabaseEngine(ABC):
             user=self.os_user,
             group=self.os_user,
             extra_groups=[],
+            # A replica's libpq fails if it cannot search HOME for a client certificate.
+            env=os.environ | {"HOME": str(RUN_DIRECTORY)},
             start_new_session=True,
             errors="replace",
         )
