@@ -19,4 +19,4 @@ class DatabasesSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
             description="Period within which a new instance can be restored to a point in time. "
             "Every block that is overwritten in this period stays stored.",
         ),
-    ] = 86_400
+    ] = 3600
