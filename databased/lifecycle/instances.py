@@ -157,7 +157,7 @@ class Executor:
         await self.service.servers.stop(self.db, context, self._guest.server_id)
 
     async def _switch_primary(self) -> None:
-        """Make the successor the primary of all replicas, and swap the two public addresses."""
+        """Make the successor the primary of all replicas, and move the public address to it."""
         db, service = self.db, self.service
         old, new = self.member.row, self.members[self.action.successor_id].row
         for member in self.members.values():
@@ -165,7 +165,7 @@ class Executor:
                 replica_of = "" if member.row is new else new["id"]
                 await records.update(db, service, member.row, {"replica_of": replica_of})
         moved: list[str] = []
-        if old["is_public"]:
+        if old["is_public"] and not new["is_public"]:  # Trove's clients expect theirs to stay.
             # The address keeps its clients, so their address ranges move with it.
             moved += ["is_public", "floating_ip_id", "public_address", "allowed_cidrs"]
             for row in old, new:

@@ -246,6 +246,17 @@ def test_promotion_waits_for_the_replica_and_moves_the_address(cloud: LifecycleH
 
 
 @pytest.mark.long
+def test_promoted_replica_retains_its_public_address(cloud: LifecycleHarness) -> None:
+    cloud.add_router()
+    old = cloud.create(access={"is_public": True})
+    new = cloud.create(replica_of=old, access={"is_public": True})
+    floating_ip_ids = [cloud.row(key)["floating_ip_id"] for key in (old, new)]
+    assert cloud.action(new, "promote_to_replica_source").status == 202
+    cloud.settle()
+    assert [public_instance(cloud, key) for key in floating_ip_ids] == [old, new]
+
+
+@pytest.mark.long
 def test_promotion_is_undone_if_the_replica_does_not_catch_up(cloud: LifecycleHarness) -> None:
     cloud.is_writing = True
     primary = cloud.create()
