@@ -150,7 +150,7 @@ MARIADB = Datastore(
         "join_buffer_size": _integer(128, 4 * GIB),
         "key_buffer_size": _integer(MIB, 4 * GIB),
         "lock_wait_timeout": _integer(0, 31536000),
-        "max_allowed_packet": _integer(16 * KIB, GIB),
+        "max_allowed_packet": _integer(256 * KIB, GIB),  # The agent's ledger must fit.
         "max_connections": _integer(10, 100000),
         "max_heap_table_size": _integer(16 * KIB, TIB),
         "max_statement_time": Parameter("float", 0, 31536000),

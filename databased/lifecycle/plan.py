@@ -158,10 +158,10 @@ class Planner:
             status = "RESTART_REQUIRED" if member.observed.get("restart_required") else "ACTIVE"
             if status != row["status"]:
                 return _update(status=status)
-        if guest.error and not row["fault"]:
-            return _update(fault=AGENT_FAULT + guest.error[:1000], fault_us=self.now_us)
-        if not guest.error and row["fault"].startswith(AGENT_FAULT):
-            return _update(fault="")
+        error = guest.error or member.observed.get("object_error")
+        fault = AGENT_FAULT + error[:1000] if error else ""
+        if fault != row["fault"] and (not row["fault"] or row["fault"].startswith(AGENT_FAULT)):
+            return _update(fault=fault, fault_us=self.now_us)
         is_due = row["backup_time"] and row["next_backup_us"] <= self.now_us
         if is_due and row["status"] in READY and not member.has_running_backup:
             return Action("scheduled_backup")

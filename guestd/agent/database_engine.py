@@ -19,7 +19,6 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, suppress
-from functools import partial
 from pathlib import Path
 from typing import Any, TypedDict, cast
 
@@ -36,15 +35,28 @@ APPLY_TIMEOUT_S = 120
 OBSERVE_TIMEOUT_S = 15
 LIST_BYTES_MAX = 12000
 LIST_ROWS_MAX = 5000  # More rows than fit into LIST_BYTES_MAX.
-TOMBSTONES_MAX = 2000
+OBJECT_RETRY_S = 15
 
 
 class Record(TypedDict):
-    """The volume's owner, its completed tombstones, and a digest of each applied object."""
+    """The volume's owner, and the secret that prevents guessing passwords from the ledger."""
 
     instance_id: str
+    salt: str
+
+
+class Ledger(TypedDict):
+    """The applied changes. The server stores them, so that clones and replicas share them.
+
+    Attributes:
+        tombstones: The IDs of the desired tombstones that have run, with or without success.
+        digests: A digest of each applied object.
+        failure: The errors of the tombstones in the latest change of the objects.
+    """
+
     tombstones: list[str]
     digests: dict[str, str]
+    failure: str
 
 
 def digest(*values: object) -> str:
@@ -95,6 +107,8 @@ class DatabaseEngine(ABC):
         self._may_be_writable = False
         self._restart_count = 0
         self._is_stopping = False
+        self._object_error = ""
+        self._retry_s: float | None = None
 
     @abstractmethod
     def initialize(self, directory: Path) -> None:
@@ -115,6 +129,14 @@ class DatabaseEngine(ABC):
     @abstractmethod
     def assume_role(self, client: Client) -> None:
         """Promote the server, or start or stop replication."""
+
+    @abstractmethod
+    def read_ledger(self, client: Client) -> str:
+        """Return the text of the last `write_ledger`, or ""."""
+
+    @abstractmethod
+    def write_ledger(self, client: Client, text: str) -> None:
+        """Store a text durably, in a place that is replicated and that no user can change."""
 
     @abstractmethod
     def set_system_users(self, client: Client) -> None:
@@ -180,7 +202,9 @@ class DatabaseEngine(ABC):
             state.update({"healthy": True, "role": role})
         except (EngineError, OSError) as error:
             state = {"healthy": False, "error": str(error)[:500]}
-        if self.needs_restart or not self._is_running():
+        state["object_error"] = self._object_error
+        is_retry_due = self._retry_s is not None and time.monotonic() > self._retry_s
+        if is_retry_due or self.needs_restart or not self._is_running():
             threading.Thread(target=self._recover, daemon=True).start()
         usage = shutil.disk_usage(MOUNT_POINT)
         return state | {"volume_used_bytes": usage.used, "volume_total_bytes": usage.total}
@@ -206,7 +230,7 @@ class DatabaseEngine(ABC):
         return state
 
     def _recover(self) -> None:
-        """Restart a server that has exited, and retry until it runs."""
+        """Apply the desired state again, and repeat that until the server runs."""
         while not self._is_stopping and self._lock.acquire(blocking=False):
             try:
                 self.apply(self.desired)
@@ -253,7 +277,7 @@ class DatabaseEngine(ABC):
         ]
         if not self.directory.exists():
             self._create_files()
-        record: Record = {"instance_id": "", "tombstones": [], "digests": {}}
+        record: Record = {"instance_id": "", "salt": os.urandom(16).hex()}
         if RECORD_FILE.exists():
             record = json.loads(RECORD_FILE.read_text())
         self._may_be_writable |= desired["role"] == "primary"
@@ -264,20 +288,10 @@ class DatabaseEngine(ABC):
         with self.connect() as client:
             self.assume_role(client)
             self._role = desired["role"]
-            try:
-                if desired["role"] == "primary":
-                    self._apply_objects(client, record)
-                elif desired["role"] == "replica":
-                    # Replication changes the objects, and repeats the primary's deletions.
-                    pending = {tombstone["id"] for tombstone in desired["tombstones"]}
-                    record["tombstones"] += sorted(pending - set(record["tombstones"]))
-                    record["digests"] = {}
-            finally:
-                self._save(record)
-
-    def _save(self, record: Record) -> None:
-        del record["tombstones"][:-TOMBSTONES_MAX]
-        write_file(RECORD_FILE, json.dumps(record))
+            if desired["role"] == "primary":
+                self._apply_objects(client, record["salt"])
+            else:
+                self._object_error, self._retry_s = "", None
 
     def _create_files(self) -> None:
         if not self.desired["is_new_volume"]:
@@ -295,8 +309,8 @@ class DatabaseEngine(ABC):
         is_clone = record["instance_id"] != self.desired["instance_id"]
         command = self.prepare_start(is_clone=is_clone, is_first_start=not PID_FILE.exists())
         if is_clone:
-            record.update({"instance_id": self.desired["instance_id"], "digests": {}})
-            self._save(record)
+            record["instance_id"] = self.desired["instance_id"]
+            write_file(RECORD_FILE, json.dumps(record))
         if self._is_stopping:
             raise EngineError("The guest is shutting down.")
         self.log.clear()
@@ -337,48 +351,42 @@ class DatabaseEngine(ABC):
                     reason = str(error) if is_running else " ".join(self.log.copy())[-800:]
                     raise EngineError(f"{self.process_name} has not started: {reason}") from error
 
-    def _apply_objects(self, client: Client, record: Record) -> None:
-        """Apply the objects that changed. A failure blocks only the objects of the same name."""
-        desired, digests = self.desired, record["digests"]
+    def _apply_objects(self, client: Client, salt: str) -> None:
+        """Apply the objects that changed. A failed object is reported, and blocks nothing else."""
+        desired, stored = self.desired, self.read_ledger(client)
+        ledger: Ledger = {"tombstones": [], "digests": {}, "failure": ""}
+        ledger = json.loads(stored) if stored else ledger
+        digests, keys = ledger["digests"], set()
         errors: dict[str, str] = {}
-        keys = set()
+        changed: set[str] = set()
 
-        def attempt(name: str, action: Callable[[], None]) -> bool:
-            try:
-                if name not in errors:
-                    action()
-            except EngineError as error:
-                errors[name] = f"{name}: {error}"
-            return name not in errors
+        def save() -> None:
+            nonlocal stored
+            if (text := json.dumps(ledger)) != stored:
+                self.write_ledger(client, text)
+                stored = text
 
         def ensure(name: str, aspect: str, action: Callable[..., None], *arguments: Any) -> None:
-            key = digest(name, aspect)
-            keys.add(key)
-            value = digest(desired["instance_id"], arguments, inputs.get(name))
-            if digests.get(key) != value and attempt(name, partial(action, client, *arguments)):
-                digests[key] = value
-                changed.add(name)
+            keys.add(key := digest(name, aspect))
+            value = digest(salt, arguments, inputs.get(name))
+            if digests.get(key) != value and name not in errors:
+                try:
+                    action(client, *arguments)
+                except EngineError as error:
+                    errors[name] = f"{name}: {error}"
+                else:
+                    digests[key] = value
+                    changed.add(name)
 
-        changed: set[str] = set()
         inputs = {
             "system users": [desired["replication_password"]],
             "root": [desired["root_enabled"], desired["root_password"]],
         }
         ensure("system users", "", self.set_system_users)
+        if errors:
+            raise EngineError(f"Could not apply the {errors['system users']}")
         ensure("root", "", self.set_root)
-        for tombstone in desired["tombstones"]:
-            kind, host = tombstone["kind"], tombstone["host"]
-            name = f"{'user' if kind == 'grant' else kind} {tombstone['name']}"
-            if tombstone["id"] in record["tombstones"]:
-                continue
-            if attempt(name, partial(self.apply_tombstone, client, tombstone)):
-                aspects = () if kind == "grant" else ("", f"password {host}")
-                for aspect in (*aspects, f"grants {host}"):
-                    digests.pop(digest(name, aspect), None)
-                record["tombstones"].append(tombstone["id"])
-                self._save(record)
-            elif tombstone["new_name"]:
-                errors[f"user {tombstone['new_name']}"] = errors[name]
+        has_run_tombstones = self._run_tombstones(client, ledger, save)
         for database in desired["databases"]:
             ensure(f"database {database['name']}", "", self.create_database, database)
         for user in desired["users"]:
@@ -388,6 +396,40 @@ class DatabaseEngine(ABC):
             if any(f"database {database}" in changed for database in grants):
                 digests.pop(digest(name, f"grants {host}"), None)
             ensure(name, f"grants {host}", self.add_grants, user["name"], host, grants)
-        record["digests"] = {key: value for key, value in digests.items() if key in keys}
-        if errors:
-            raise EngineError("Could not apply " + "; ".join(errors.values())[:800])
+        ledger["digests"] = {key: value for key, value in digests.items() if key in keys}
+        if changed and not has_run_tombstones:
+            ledger["failure"] = ""
+        self._object_error = "; ".join(filter(None, [ledger["failure"], *errors.values()]))[:800]
+        self._retry_s = time.monotonic() + OBJECT_RETRY_S if errors else None
+        save()
+
+    def _run_tombstones(self, client: Client, ledger: Ledger, save: Callable[[], None]) -> bool:
+        """Run the new tombstones, and return True if there are any.
+
+        A failed tombstone is never repeated, because the name may be in use again by then.
+        """
+        tombstones, done = self.desired["tombstones"], set(ledger["tombstones"])
+        pending = [tombstone for tombstone in tombstones if tombstone["id"] not in done]
+        if pending:
+            ledger["tombstones"] = [entry["id"] for entry in tombstones if entry["id"] in done]
+        failures: list[str] = []
+        for tombstone in pending:
+            kind, host = tombstone["kind"], tombstone["host"]
+            name = f"{'user' if kind == 'grant' else kind} {tombstone['name']}"
+            prefix = f"{name} was not {'renamed' if tombstone['new_name'] else 'deleted'}"
+            aspects = ["", f"password {host}"]
+            if kind == "grant":
+                prefix, aspects = f"{name} still has access to {tombstone['database']}", []
+            for aspect in (*aspects, f"grants {host}"):
+                ledger["digests"].pop(digest(name, aspect), None)
+            ledger["tombstones"].append(tombstone["id"])
+            if kind == "database":  # Not even a crash may repeat the loss of data.
+                ledger["failure"] = f"the deletion of {name} was interrupted"
+                save()
+            try:
+                self.apply_tombstone(client, tombstone)
+            except EngineError as error:
+                failures.append(f"{prefix}: {error}")
+            ledger["failure"] = "; ".join(failures)[:800]
+            save()
+        return bool(pending)

@@ -40,7 +40,7 @@ class Tombstone(TypedDict):
     """The deletion of a database, user or grant, or the renaming of a user.
 
     The agent runs each `id` once, in list order, before it creates databases and users. A name may
-    therefore be deleted and created again in one generation.
+    therefore be deleted and created again in one generation. A failed tombstone is not repeated.
 
     Attributes:
         new_name: If not "", the user becomes `new_name` at `new_host` and is not deleted.
@@ -110,6 +110,7 @@ class ObservedState(TypedDict, total=False):
     Attributes:
         healthy: True if the engine answered the queries for this report.
         error: The reason why the engine is not healthy.
+        object_error: The errors of databases, users and tombstones. They fail no generation.
         role: The role that is in effect.
         position: The log position (LSN or GTID sequence number). It is comparable between a
             primary and its replicas, and final on a fenced primary.
@@ -121,6 +122,7 @@ class ObservedState(TypedDict, total=False):
 
     healthy: bool
     error: str
+    object_error: str
     version: str
     role: Role
     writable: bool

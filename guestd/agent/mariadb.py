@@ -36,6 +36,7 @@ from .sql_clients import Client, MariadbClient, quote
 CONFIG_FILE = RUN_DIRECTORY / "my.cnf"
 SOCKET = RUN_DIRECTORY / "mariadb.sock"
 ROOT = f"'{ROOT_USER}'@'%'"
+LEDGER_TABLE = "ringstack_ledger"
 LOG_FILE_OPTION = "--innodb-log-file-size=64M"
 RESTART_SETTINGS = frozenset(
     {"innodb_buffer_pool_size", "innodb_log_buffer_size", "innodb_open_files", "performance_schema"}
@@ -120,6 +121,8 @@ class MariaDB(DatabaseEngine):
         return {
             "innodb_buffer_pool_size": memory_mib() // 32 * 8 * MIB,
             "character_set_server": "utf8mb4",
+            # The default without NO_ENGINE_SUBSTITUTION, so that ENGINE=MyISAM selects InnoDB.
+            "sql_mode": "STRICT_TRANS_TABLES,ERROR_FOR_DIVISION_BY_ZERO,NO_AUTO_CREATE_USER",
             **self.desired["settings"],
             "max_binlog_total_size": volume_bytes // (4 if self.desired["replica_ids"] else 16),
         }
@@ -145,6 +148,7 @@ class MariaDB(DatabaseEngine):
             "local_infile": 0,
             "symbolic_links": 0,  # Otherwise any user could write files with DATA DIRECTORY.
             "secure_file_priv": "/dev/null",
+            "enforce_storage_engine": "InnoDB",  # A clone loses the rows of other engines.
             "read_only": 1,
             "server_id": int(digest(self.desired["instance_id"]), 16) % (2**32 - 1) + 1,
             "log_bin": f"{log}/binlog",
@@ -220,6 +224,16 @@ class MariaDB(DatabaseEngine):
             self._source = source
         if role == "primary":
             client.query("SET GLOBAL read_only = 0")
+
+    def read_ledger(self, client: Client) -> str:
+        if not client.query(f"SHOW TABLES FROM mysql LIKE '{LEDGER_TABLE}'"):
+            return ""
+        return "".join(client.column(f"SELECT content FROM mysql.{LEDGER_TABLE}"))
+
+    def write_ledger(self, client: Client, text: str) -> None:
+        table = f"mysql.{LEDGER_TABLE}"
+        client.query(f"CREATE TABLE IF NOT EXISTS {table} (id int PRIMARY KEY, content longblob)")
+        client.query(f"REPLACE INTO {table} VALUES (1, {quote(text)})")
 
     def set_system_users(self, client: Client) -> None:
         client.query(f"CREATE USER IF NOT EXISTS {ROOT} ACCOUNT LOCK")

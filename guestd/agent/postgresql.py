@@ -225,6 +225,14 @@ class PostgreSQL(DatabaseEngine):
         for slot in slots - desired_slots:
             _drop_slot(client, slot)
 
+    def read_ledger(self, client: Client) -> str:
+        # Unlike a table, a comment does not obstruct a user's pg_dump.
+        comment = "SELECT shobj_description(oid, 'pg_authid') FROM pg_authid"
+        return "".join(client.column(f"{comment} WHERE rolname = '{REPLICATION_USER}'"))
+
+    def write_ledger(self, client: Client, text: str) -> None:
+        client.query(f"COMMENT ON ROLE {REPLICATION_USER} IS {quote(text)}")
+
     def set_system_users(self, client: Client) -> None:
         if not _role_exists(client, ROOT_USER):
             client.query(
@@ -263,7 +271,8 @@ class PostgreSQL(DatabaseEngine):
             if tombstone["new_name"] != name:
                 client.query(f"ALTER ROLE {target} RENAME TO {_identifier(tombstone['new_name'])}")
         else:
-            client.query(f"ALTER ROLE {target} NOLOGIN")
+            # Unlike NOLOGIN, this leaves the user in the report if the deletion fails.
+            client.query(f"ALTER ROLE {target} CONNECTION LIMIT 0")
             _disconnect(client, name)
             # The user's tables outlive the user.
             release = f"REASSIGN OWNED BY {target} TO {ROOT_USER}; DROP OWNED BY {target}"

@@ -44,6 +44,7 @@ ESCALATIONS = {
         "CREATE EXTENSION file_fdw",
         "CREATE FUNCTION f() RETURNS int AS 'libc.so.6', 'getpid' LANGUAGE c",
         "SELECT pg_promote()",
+        "COMMENT ON ROLE ringstack_replication IS ''",
     ],
     "mariadb": [
         "SELECT 1 INTO OUTFILE '/tmp/file'",
@@ -52,6 +53,7 @@ ESCALATIONS = {
         "UPDATE `#mysql50#mysql`.global_priv SET priv = priv",
         "DROP DATABASE `#mysql50#mysql`",
         "CREATE TABLE sys.x (id int)",
+        "DELETE FROM mysql.ringstack_ledger",
         "CREATE VIEW v AS SELECT * FROM mysql.db; DELETE FROM v",
         "RENAME USER root@localhost TO x@'%'",
         "SET PASSWORD FOR root@localhost = PASSWORD('x')",
@@ -173,6 +175,115 @@ def test_users_and_databases(primary: Guest) -> None:
     primary.boot()
     primary.apply()
     assert primary.sql("SELECT id FROM a", "eve", "x", other) == "8"
+
+
+def test_branch_and_promotion_preserve_changes_made_in_sql(primary: Guest) -> None:
+    catalog = {
+        "databases": [database("app"), database("dropped")],
+        "users": [user("ann", "old", "app")],
+        "root_password": ROOT_PASSWORD,
+    }
+    primary.apply(**catalog)
+    replica = add_replica(primary)
+    catalog["users"] = [user("ann", "old", "app"), user("bob", "old", "app")]
+    for guest in (primary, replica):
+        guest.apply(**catalog)
+    is_mariadb = primary.lab.engine == "mariadb"
+    change = (
+        "SET PASSWORD = PASSWORD('new')" if is_mariadb else "ALTER USER SESSION_USER PASSWORD 'new'"
+    )
+    primary.sql("DROP DATABASE dropped")
+    if not is_mariadb:
+        primary.sql("GRANT CONNECT ON DATABASE app TO PUBLIC; REVOKE ALL ON DATABASE app FROM bob")
+    for login in (("ann", "old"), ("bob", "old"), ()):
+        primary.sql(change, *login)
+    branch = Guest(primary.lab, primary)
+    before = primary.apply(role="fenced")
+    replica.catch_up(primary)
+    # The primary has not applied this change, so each copy must.
+    catalog["databases"] = [database("app"), database("dropped"), database("late")]
+    replica.apply(**catalog)
+    for guest in (branch, replica):
+        observed = guest.apply(**catalog, role="primary", source_address="")
+        assert (observed["databases"], observed["users"]) == (["app", "late"], before["users"])
+        for name in ("ann", "bob", "root"):
+            guest.sql("SELECT 1", name, "new")
+
+
+@pytest.mark.parametrize("lab", ["postgresql"], indirect=True)
+def test_failed_deletion_is_reported_and_never_repeated(primary: Guest) -> None:
+    primary.apply(settings={"max_prepared_transactions": 1}, restart_count=1)
+    primary.sql("BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'x'")
+    primary.apply(databases=[], tombstones=[tombstone("database", "app")])
+    assert "database app was not deleted" in primary.apply(restart_count=2)["object_error"]
+    primary.sql("COMMIT PREPARED 'x'; INSERT INTO t VALUES (2)")
+    assert primary.apply(databases=[database("app")])["object_error"] == ""
+    assert row_count(primary) == 2
+    second = tombstone("database", "app") | {"id": "second"}
+    assert primary.apply(databases=[], tombstones=[second])["databases"] == []
+
+
+@pytest.mark.parametrize("lab", ["postgresql"], indirect=True)
+def test_failed_object_blocks_nothing_else(primary: Guest) -> None:
+    databases = [database("app"), database("closed")]
+    primary.apply(databases=databases, users=[user("eve", "x", "app", "closed")])
+    primary.sql("ALTER DATABASE closed ALLOW_CONNECTIONS false")
+    observed = primary.apply(
+        users=[user("ann", "x", "closed"), user("bob", "x", "app")],
+        tombstones=[tombstone("user", "eve")],
+    )
+    assert re.match("user eve was not deleted: .*; user ann: .*closed", observed["object_error"])
+    assert [entry["name"] for entry in observed["users"]] == ["ann", "bob", "eve"]
+    primary.rejection("SELECT 1", "eve", "x")
+    primary.sql("SELECT 1", "bob", "x")
+    assert primary.apply(role="fenced")["object_error"] == ""
+    assert primary.apply(role="primary")["writable"]
+    primary.sql("ALTER DATABASE closed ALLOW_CONNECTIONS true")
+    until(lambda: primary.call("observe").get("object_error") == "", "the retry", 40)
+    primary.sql("SELECT 1", "ann", "x", "closed")
+
+
+@pytest.mark.parametrize("lab", ["mariadb"], indirect=True)
+def test_every_table_is_crash_safe(primary: Guest) -> None:
+    engines = ("MyISAM", "MEMORY", "Aria")
+    for name in engines:
+        primary.sql(
+            f"CREATE TABLE {name} (id int) ENGINE {name}; ALTER TABLE {name} ENGINE {name};"
+            f"CREATE TEMPORARY TABLE u (id int) ENGINE {name}; INSERT INTO {name} VALUES (1)"
+        )
+    primary.rejection("SET enforce_storage_engine = NULL")
+    query = "SELECT DISTINCT engine FROM information_schema.tables WHERE table_schema = 'app'"
+    assert primary.sql(query) == "InnoDB"
+    branch = Guest(primary.lab, primary)
+    branch.apply()
+    assert branch.sql(f"SELECT count(*) FROM {', '.join(engines)}") == "1"
+
+
+def test_full_volume_recovers_after_a_resize(primary: Guest) -> None:
+    primary.sql("CREATE TABLE b (v text)")
+    primary.shell("fallocate -l $(($(df --output=avail -B1 /data | tail -1) - 4000000)) /data/fill")
+    value = "repeat('x', 60000) FROM seq_1_to_20"
+    if primary.lab.engine == "postgresql":
+        value = "repeat('x', 1000) FROM generate_series(1, 1000)"
+    script = "".join(
+        f"INSERT INTO b SELECT {value}; INSERT INTO t VALUES ({row}); SELECT {row};\n"
+        for row in range(1, 200)
+    )
+    # MariaDB waits for free space instead of failing.
+    command = ["timeout", "10", *primary.client()]
+    result = subprocess.run(
+        command, input=script, capture_output=True, text=True, env=ENVIRONMENT, check=False
+    )
+    assert result.returncode != 0
+    primary.cut_power()
+    primary.boot()
+    with contextlib.suppress(ApplyError):
+        primary.apply()
+    run("truncate", "--size=2G", primary.volume)
+    primary.shell("losetup --set-capacity /dev/vdb")
+    assert primary.apply(volume_gb=2)["writable"]
+    assert row_count(primary) >= len(result.stdout.split())
+    primary.sql(f"INSERT INTO b SELECT {value};" * 20)
 
 
 def test_root_is_restricted(primary: Guest) -> None:

@@ -65,6 +65,18 @@ def test_deletion_during_the_build_shows_only_shutdown(cloud: LifecycleHarness) 
 
 
 @pytest.mark.long
+def test_object_error_is_the_fault_of_an_active_instance(cloud: LifecycleHarness) -> None:
+    instance_id = cloud.create()
+    cloud.behaviour = None
+    for error in "user ann: locked", "user bob: locked", "":
+        report = {"healthy": True, "role": "primary", "object_error": error}
+        cloud.agent(instance_id).report(report)
+        cloud.wait(10)
+        row = cloud.row(instance_id)
+        assert (row["status"], row["fault"].partition(": ")[2]) == ("ACTIVE", error)
+
+
+@pytest.mark.long
 def test_build_fails_early_with_the_agents_error(cloud: LifecycleHarness) -> None:
     cloud.behaviour = None
     instance_id = cloud.request_instance()
