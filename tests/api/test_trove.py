@@ -25,11 +25,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 VENV = Path(__file__).parents[2] / ".venv" / "trove"
 PACKAGES = (
     *(tempest_run.TEMPEST, "trove-tempest-plugin==2.8.0"),
+    "eventlet==0.41.4",  # The plugin uses oslo.service's default backend without depending on it.
     *("python-openstackclient==10.5.0", "python-troveclient==8.11.0"),
 )
 CLASS_SUFFIXES = {"postgresql": "PostgreSQL", "mariadb": "MariaDB"}
 VOLUME_TYPE = "lvmdriver-1"  # Terraform's tests name it.
-PASSED_COUNT = 12
+PASSED_COUNT = 11
 
 
 @pytest.fixture(scope="module")
@@ -73,7 +74,12 @@ def test_openstack_database_commands(cloud: EngineCloud, tools: Path) -> None:
 
         until(lambda: statuses() <= {"ACTIVE"}, "the instances", 300)
 
-    version = version_of(cloud, "postgresql")
+    def sql(name: str, statement: str) -> str:
+        instances = cloud.call("GET", "/database/v1.0/instances")["instances"]
+        address = next(row["ip"][0] for row in instances if row["name"] == name)
+        return client.run("psql", f"postgres://app:secret@{address}/shop", "-Atc", statement).stdout
+
+    client, version = cloud.client(), version_of(cloud, "postgresql")
     datastore = f"--datastore postgresql --datastore-version {version}"
     assert show("datastore show postgresql")["default_version"] == version
     assert show(f"database configuration parameter list {version} --datastore postgresql")
@@ -84,6 +90,7 @@ def test_openstack_database_commands(cloud: EngineCloud, tools: Path) -> None:
         "--databases shop --users app:secret"
     )
     settle()
+    sql("main", "CREATE TABLE t AS SELECT 7")
     group = show(f'database configuration create tuned {{"work_mem":8192}} {datastore}')
     for command in (
         "db create main logs",
@@ -95,6 +102,7 @@ def test_openstack_database_commands(cloud: EngineCloud, tools: Path) -> None:
         f"configuration attach main {group['id']}",
         "instance restart main",
         "instance resize volume main 2",
+        f"instance upgrade main {version}",
         f"backup create nightly --instance {instance['id']}",
         "instance create restored --flavor d3 --size 2 --backup nightly",
         "instance create replica --replica-of main",
@@ -104,6 +112,7 @@ def test_openstack_database_commands(cloud: EngineCloud, tools: Path) -> None:
     assert {row["Name"] for row in show("database user list restored")} == {"app", "auditor"}
     roles = {row["Name"]: row["Role"] for row in show("database instance list")}
     assert roles == {"main": "primary", "replica": "replica", "restored": ""}
+    assert [sql(name, "TABLE t") for name in roles] == ["7\n"] * 3
     for command in (
         "instance promote replica",
         "instance detach main",
@@ -124,7 +133,6 @@ def test_tempest_plugin_passes(
 ) -> None:
     """Set TROVE_TESTS to a regular expression to run only a subset."""
     workspace, subset = tmp_path / "workspace", os.environ.get("TROVE_TESTS", "")
-    versions = f"{engine}:{version_of(cloud, engine)}"
     text = tempest_run.configuration(
         cloud,
         workspace,
@@ -133,8 +141,7 @@ def test_tempest_plugin_passes(
         network={"public_network_id": network_id(cloud, "public")},
         database={
             "enabled_datastores": engine,
-            "default_datastore_versions": versions,
-            "pre_upgrade_datastore_versions": versions,
+            "default_datastore_versions": f"{engine}:{version_of(cloud, engine)}",
             "rebuild_image_id": cloud.images[engine]["id"],
             "shared_network": "",  # Each class creates a network and a router.
             "remove_swift_account": False,
@@ -143,9 +150,12 @@ def test_tempest_plugin_passes(
             "database_restore_timeout": 300,
         },
     )
-    regex = rf"^trove_tempest_plugin\.(?!.*SSL)(?=.*{CLASS_SUFFIXES[engine]}\.).*({subset})"
+    excluded = "SSL|test_instance_upgrade"
+    regex = (
+        rf"^trove_tempest_plugin\.(?!.*({excluded}))(?=.*{CLASS_SUFFIXES[engine]}\.).*({subset})"
+    )
     results, output = tempest_run.run(
-        workspace, text, regex, concurrency=3, timeout_s=1400, tools=tools
+        workspace, text, regex, concurrency=6, timeout_s=1400, tools=tools
     )
     (tmp_path / "tempest.log").write_text(output)
     expected = len(results) if subset else PASSED_COUNT
