@@ -57,7 +57,8 @@ class Site:
             return self.cloud.call("GET", f"{API}/instances")["instances"]
 
         for view in sorted(remaining(), key=lambda view: "replica_of" not in view):
-            self.cloud.call("DELETE", f"{API}/instances/{view['id']}")
+            if view["status"] != "SHUTDOWN":
+                self.cloud.call("DELETE", f"{API}/instances/{view['id']}")
         until(lambda: not remaining(), "the deletion of all instances", TIMEOUT_S)
 
 
