@@ -120,7 +120,10 @@ def main(directory: str, host_namespace: str) -> None:
     identity.write_bytes(base64.b64decode(domain.config_drive.get("ringstack/guest.json", "")))
     names = ("MemTotal", "MemFree", "MemAvailable")
     Path("meminfo").write_text("".join(f"{name}: {domain.memory_mb << 10} kB\n" for name in names))
-    command = [*DIE_WITH_PARENT, "unshare", "--pid", "--kill-child", "sh", "-c", START_INIT]
+    # The guest's mounts need their own namespace. If nbdfuse were its last process, the kernel
+    # would deadlock: the exit of nbdfuse would flush a file system to nbdfuse.
+    unshare = "unshare", "--mount", "--pid", "--kill-child"
+    command = [*DIE_WITH_PARENT, *unshare, "sh", "-c", START_INIT]
     guest = subprocess.Popen(command, cwd=root, env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"})
     exit_event = os.pidfd_open(guest.pid)
     while not select.select([exit_event], [], [], 0.2)[0]:
