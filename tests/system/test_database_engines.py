@@ -259,7 +259,8 @@ def test_every_table_is_crash_safe(primary: Guest) -> None:
     assert branch.sql(f"SELECT count(*) FROM {', '.join(engines)}") == "1"
 
 
-def test_full_volume_recovers_after_a_resize(primary: Guest) -> None:
+@pytest.mark.parametrize("has_power_cut", [False, True])
+def test_full_volume_recovers_after_a_resize(primary: Guest, has_power_cut: bool) -> None:
     primary.sql("CREATE TABLE b (v text)")
     primary.shell("fallocate -l $(($(df --output=avail -B1 /data | tail -1) - 4000000)) /data/fill")
     value = "repeat('x', 60000) FROM seq_1_to_20"
@@ -275,10 +276,11 @@ def test_full_volume_recovers_after_a_resize(primary: Guest) -> None:
         command, input=script, capture_output=True, text=True, env=ENVIRONMENT, check=False
     )
     assert result.returncode != 0
-    primary.cut_power()
-    primary.boot()
+    if has_power_cut:
+        primary.cut_power()
+        primary.boot()
     with contextlib.suppress(ApplyError):
-        primary.apply()
+        primary.call("apply", primary.desired)
     run("truncate", "--size=2G", primary.volume)
     primary.shell("losetup --set-capacity /dev/vdb")
     assert primary.apply(volume_gb=2)["writable"]
