@@ -79,6 +79,7 @@ EXAMPLE_ARGUMENTS = {
     "why request": "REQUEST_ID",
     "why server": "web1",
     "image": "import debian-12.qcow2",
+    "image build": "postgresql",
     "image import": "debian-12.qcow2 --name debian-12",
     "volume": "export data1",
     "volume attach": "data1 --read-only",

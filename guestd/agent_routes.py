@@ -33,7 +33,7 @@ OBSERVED_DEPTH_MAX = 16
 UNCHANGED_REPORT_US = 5_000_000  # An unchanged report is stored at most once in this time.
 
 
-class Report(msgspec.Struct, forbid_unknown_fields=True):
+class Report(msgspec.Struct):
     """An agent's report. `guestd.contract.Guest` describes the fields."""
 
     boot_id: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f-]{1,64}\Z")]

@@ -26,6 +26,7 @@ from core.auth.identity import Identity
 from core.auth.identity_client import IdentityLink
 from core.auth.identity_wire import KeyReply
 from core.auth.revocation import USER, Revocation
+from core.errors import Refused
 from core.http.server import HttpConnection, HttpServer
 from core.installation import Config
 from core.observability.log import AccessLog
@@ -298,9 +299,13 @@ class Site:
             yield b"[]" if attributes else b"%d" % next(self._numbers)
 
         draft = Draft("text/plain", attributes, expires_s)
-        await self.local.store.put_object(
-            ObjectName(ACCOUNT, self.bucket, name), body(), lambda _: draft
-        )
+        try:
+            await self.local.store.put_object(
+                ObjectName(ACCOUNT, self.bucket, name), body(), lambda _: draft
+            )
+        except Refused as error:  # An earlier step may have given the bucket a default retention.
+            if "cannot be locked" not in error.message:
+                raise
 
     async def change_key(self, user: str, kind: str) -> None:
         self.keys.change(user, kind)
