@@ -8,8 +8,6 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import subprocess
-import tempfile
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from tests.api.test_stack_programs import PROVIDER, TERRAFORM, TOOLS_DIR
+from tests.api.test_stack_programs import PROGRAMS, PROVIDER, TERRAFORM, TOOLS_DIR
 from tests.support import tempest_run, tool_install
 from tests.support.engine_cloud import EngineCloud, engine_cloud, until
 
@@ -29,7 +27,7 @@ PACKAGES = (
     *("python-openstackclient==10.5.0", "python-troveclient==8.11.0"),
 )
 CLASS_SUFFIXES = {"postgresql": "PostgreSQL", "mariadb": "MariaDB"}
-VOLUME_TYPE = "lvmdriver-1"  # Terraform's tests name it.
+VOLUME_TYPE = "lvmdriver-1"  # The plugin's default.
 PASSED_COUNT = 11
 
 
@@ -162,47 +160,35 @@ def test_tempest_plugin_passes(
     assert Counter(results.values()) == {"ok": expected}, output[-20_000:]
 
 
-def provider_tests() -> Path:
-    """Return the binary with the acceptance tests of Terraform's provider, building it once."""
-    binary = TOOLS_DIR / "provider-openstack.test"
-    with tool_install.install_lock(), tempfile.TemporaryDirectory() as sources:
-        if not binary.exists():
-            module = json.loads(tool_install.run("go", "mod", "download", "-json", PROVIDER))
-            tool_install.run(
-                "cp", "--recursive", "--no-preserve=mode", f"{module['Dir']}/.", sources
-            )
-            tool_install.run("go", "test", "-C", sources, "-c", "-o", binary, "./openstack")
-    return binary
-
-
 @pytest.mark.skipif(
     not (TERRAFORM and shutil.which("go")), reason="needs go, and tofu or terraform"
 )
-def test_terraform_provider_tests_pass(cloud: EngineCloud, tmp_path: Path) -> None:
-    """The provider's tests use MySQL's settings and collations, so they run on MariaDB."""
-    environment = {
-        **os.environ,
-        **cloud.env,
-        "TF_ACC": "1",
-        "TF_ACC_TERRAFORM_PATH": str(TERRAFORM),
-        "OS_DB_ENVIRONMENT": "1",
-        "OS_DB_DATASTORE_TYPE": "mariadb",
-        "OS_DB_DATASTORE_VERSION": version_of(cloud, "mariadb"),
-        "OS_FLAVOR_ID": "d3",
-        "OS_NETWORK_ID": network_id(cloud, "private"),
-        # Every test of the provider requires these three.
-        "OS_IMAGE_NAME": "guest",
-        "OS_POOL_NAME": "public",
-        "OS_EXTGW_ID": network_id(cloud, "public"),
-    }
-    command = [str(provider_tests()), "-test.v", "-test.run=^TestAccDatabaseV1"]
-    result = subprocess.run(
-        command,
-        env=environment,
-        cwd=tmp_path,
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=1200,
+def test_terraform_resources_have_no_drift(cloud: EngineCloud, tmp_path: Path) -> None:
+    """The users can log in, a second plan is empty, import works and destroy leaves nothing."""
+    (tmp_path / "terraform-provider-openstack").symlink_to(tool_install.go(TOOLS_DIR, PROVIDER))
+    override = f'"terraform-provider-openstack/openstack" = "{tmp_path}"'
+    (tmp_path / "rc").write_text(
+        f"provider_installation {{\ndev_overrides {{\n{override}\n}}\n}}\n"
     )
-    assert result.stdout.count("--- PASS") == 5, result.stdout[-20_000:] + result.stderr
+    shutil.copy(PROGRAMS / "database.tf", tmp_path)
+    variables = (
+        *(f"TF_CLI_CONFIG_FILE={tmp_path / 'rc'}", "TF_INPUT=0"),
+        f"TF_VAR_engine_version={version_of(cloud, 'mariadb')}",
+        f"TF_VAR_network_id={network_id(cloud, 'private')}",
+    )
+
+    def terraform(*words: str) -> str:
+        return cloud.run("env", *variables, str(TERRAFORM), *words, cwd=tmp_path).stdout
+
+    terraform("apply", "-auto-approve")
+    instance_id, address = (terraform("output", "-raw", name) for name in ("id", "address"))
+    client, query = cloud.client(), "SELECT @@max_connections, @@global.collation_server"
+    for user, database in (("app", "shop"), ("reporter", "logs")):
+        login = f"--host={address}", f"--user={user}", "--password=secret", database
+        assert client.run("mariadb", *login, "-Ne", query).stdout == "200\tlatin1_swedish_ci\n"
+    terraform("state", "rm", "openstack_db_database_v1.logs")
+    terraform("import", "openstack_db_database_v1.logs", f"{instance_id}/logs")
+    terraform("plan", "-detailed-exitcode")  # Fails if changes are pending.
+    terraform("destroy", "-auto-approve")
+    for collection in ("instances", "configurations"):
+        assert cloud.call("GET", f"/database/v1.0/{collection}")[collection] == []

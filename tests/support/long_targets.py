@@ -205,7 +205,7 @@ TARGETS = {
     ),
     "trove-mariadb": Target("Trove's Tempest plugin with MariaDB", "api/test_trove.py::*[mariadb]"),
     "trove-clients": Target(
-        "`openstack database` and the database tests of Terraform's provider",
+        "`openstack database` and the database resources of Terraform's provider",
         "api/test_trove.py::test_openstack api/test_trove.py::test_terraform",
     ),
     "guide-balancers": Target(
