@@ -100,6 +100,11 @@ def database() -> None:
     """
 
 
+user_option = click.option(
+    "--user", default="", help="User in the connection string. Default: the first with a database."
+)
+
+
 @database.command()
 @data_option
 @click.argument("source")
@@ -109,7 +114,8 @@ def database() -> None:
     metavar="TIME",
     help="Restore this point in time (2026-01-31T12:00:00 in UTC, or -90s) instead of the present.",
 )
-def branch(data: Path, source: str, name: str, *, at: str | None) -> None:
+@user_option
+def branch(data: Path, source: str, name: str, *, at: str | None, user: str) -> None:
     """Create instance NAME as a copy-on-write copy of SOURCE, and print its connection string."""
     point = {} if at is None else {"time": _iso_time(at)}
 
@@ -121,7 +127,7 @@ def branch(data: Path, source: str, name: str, *, at: str | None) -> None:
         instance = (await client.call("POST", "/instances", body))["instance"]
         moment = f" as of {point['time']}" if at else ""
         click.echo(f"creating {name} ({instance['id']}) from {source}{moment}", err=True)
-        return await client.connection_string(await client.wait_until_built(instance))
+        return await client.connection_string(await client.wait_until_built(instance), user)
 
     click.echo(asyncio.run(run()))
 
@@ -129,7 +135,7 @@ def branch(data: Path, source: str, name: str, *, at: str | None) -> None:
 @database.command()
 @data_option
 @click.argument("name")
-@click.option("--user", default="", help="Database user. Default: the first with a database.")
+@user_option
 @click.option(
     "--ca-file",
     type=click.Path(dir_okay=False, path_type=Path),
