@@ -1,0 +1,1 @@
+"""The bare-metal service, which implements the OpenStack Ironic API."""
