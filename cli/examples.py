@@ -91,6 +91,7 @@ EXAMPLE_ARGUMENTS = {
     "database": "branch shop shop-test",
     "database branch": "shop shop-before --at -10m",
     "database connection": "shop --ca-file ca.pem",
+    "baremetal": "lab start --enroll",
     "nat": "on",
     "nat off": "",
     "nat on": "",

@@ -1,0 +1,1 @@
+"""The `ringstack baremetal` commands: the deploy ramdisk and the virtual lab."""
