@@ -1,0 +1,1 @@
+"""The conductor: provisioning transitions, power actions and power synchronization."""

@@ -1,0 +1,51 @@
+"""The state of the bare-metal service."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+
+from authd.vault import Vault
+from core.service.base import BaseService
+from core.sql.database import Connection
+from imaged.image_api import ImageAPI
+from metald.tables import NodeRow
+from networkd.port_api import PortAPI
+
+NodeObserver = Callable[[Connection, NodeRow], Awaitable[None]]
+NodeAction = Callable[[NodeRow], Awaitable[None]]
+
+
+@dataclass
+class Hooks:
+    """The callbacks through which the conductor reaches the packages above it.
+
+    Attributes:
+        node_changed: Called in the transaction of each change to a node, with the new row.
+        node_deleted: Called in the transaction that deletes a node, before the deletion.
+        attach_volumes: Called by a job before a diskless node starts. It must be idempotent.
+        detach_volumes: Called by a job after the power-off of an undeployed diskless node.
+    """
+
+    node_changed: list[NodeObserver] = field(default_factory=list)
+    node_deleted: list[NodeObserver] = field(default_factory=list)
+    attach_volumes: NodeAction | None = None
+    detach_volumes: NodeAction | None = None
+
+
+@dataclass(frozen=True)
+class Service(BaseService):
+    """The bare-metal service and the APIs of the services below it."""
+
+    networks: PortAPI
+    images: ImageAPI
+    vault: Vault
+    hooks: Hooks = field(default_factory=Hooks, kw_only=True)
+
+    def seal(self, node_id: str, secret: str) -> str:
+        """Encrypt a secret and bind it to a node."""
+        return self.vault.encrypt(f"baremetal/{node_id}", secret).hex()
+
+    def unseal(self, node_id: str, sealed: str) -> str:
+        """Decrypt the result of `seal`."""
+        return self.vault.decrypt(f"baremetal/{node_id}", bytes.fromhex(sealed))
