@@ -19,6 +19,9 @@ SERVICE_OWNER_PREFIX = (
 # `device_id` is the prefix and the load balancer's ID.
 BALANCER_OWNER, BALANCER_MEMBER_OWNER, BALANCER_PREFIX = "Octavia", "Octavia:member", "lb-"
 BALANCER_OWNERS = (BALANCER_OWNER, BALANCER_MEMBER_OWNER)
+BARE_METAL = "baremetal"  # The `binding:vnic_type` of a physical machine's port.
+# The boot relay's TCP ports, and the prefix of the API routes to which it forwards requests.
+BOOT_HTTP_PORT, BOOT_NBD_PORT, BOOT_API_PREFIX = 80, 10_809, "/baremetal-boot"
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -95,6 +98,8 @@ class Port(msgspec.Struct, frozen=True):
     former_hosts: tuple[str, ...] = ()  # The guest may still use their DHCP addresses.
     # If a service holds the port for another project, the project whose limits on the host apply.
     billed_project_id: str = ""
+    # The port is a physical machine's interface. It has no tap, and `host` only serves its DHCP.
+    is_bare_metal: bool = False
 
 
 def is_guest(port: Port, host: str) -> bool:
@@ -102,6 +107,7 @@ def is_guest(port: Port, host: str) -> bool:
     return (
         host in {port.host, port.migrating_to or port.host}
         and bool(port.owner)
+        and not port.is_bare_metal
         and not port.owner.startswith(SERVICE_OWNER_PREFIX)
     )
 

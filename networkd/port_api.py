@@ -22,7 +22,7 @@ from core.sql.table import Partial
 from networkd.api.listing import View
 from networkd.api.ports import HOST_ID, Ports, PortValues, port_view
 from networkd.api.resource import pop_owner_project, target_of, touch
-from networkd.contract import Subnet
+from networkd.contract import BARE_METAL, Subnet
 from networkd.db import networks, ports, security_groups
 from networkd.fault import in_use, resource_not_found
 from networkd.hostsync import sent_state
@@ -259,6 +259,8 @@ class PortAPI:
         row, view = await self._ports.get_with_view(db, caller, port_id)
         if _is_bound_elsewhere(row["device_id"], binding):
             raise in_use("PortInUse", f"Port {port_id} is still in use.")
+        if binding.host and row["vnic_type"] == BARE_METAL:
+            raise in_use("PortNotUsable", f"Port {port_id} is for a bare-metal machine.")
         self._ports.authorize_update(caller, target_of(view), {"device_id": binding.device_id})
         bound = _binding_attributes(binding)
         if binding.hostname and row["device_id"] != binding.device_id:

@@ -85,6 +85,7 @@ async def serve(data: Path, *extensions: Extension) -> None:
         env, ApiClient(api, config.node), host, host_config, state_file, samples, refresh_config
     )
     metadata.owner = loop.owner
+    metadata.machine_owner = lambda network, ip: loop.metadata_ports.machines.get((network, ip))
     s3_relay.project_of = lambda port_id: loop.metadata_ports.projects.get(port_id, "")
     context = AgentContext(env, api, config.node, space, loop, extension_samples)
     coroutines = (

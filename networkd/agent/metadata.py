@@ -6,7 +6,7 @@ source address can be trusted because taps drop spoofed addresses (`networkd.pla
 
 Only the IMDSv2 headers are forwarded, and the request reaches the Compute API over this host's
 service link. Requests that are signed for S3 go to `networkd.agent.s3_relay` instead.
-Each listener also has a socket for `networkd.agent.guest_gateway`.
+Each listener also has sockets for `networkd.agent.guest_gateway` and `networkd.agent.boot_relay`.
 A request is read completely before it takes a shared slot, so a slow guest delays only itself.
 """
 
@@ -26,9 +26,11 @@ from core.errors import Refused, Unavailable
 from core.http.message import with_retry_after
 from core.http.server import HOP_LIMIT, HttpServer, Request, Response
 from core.rpc.service_client import ServiceLink
+from networkd.agent.boot_relay import BootRelay
 from networkd.agent.guest_gateway import GuestGateway
 from networkd.agent.netns import call_in_namespace
 from networkd.agent.s3_relay import S3Relay, is_for_s3
+from networkd.contract import BOOT_HTTP_PORT, BOOT_NBD_PORT
 from networkd.plan.plan import Listener
 
 log = logging.getLogger("ringstack.metadata")
@@ -70,12 +72,12 @@ def is_safe_path(path: str) -> bool:
     return path.startswith("/") and ".." not in parts and "." not in parts
 
 
-def _socket(link: str, port: int) -> socket.socket:
+def _socket(link: str, port: int, address: str = ADDRESS) -> socket.socket:
     listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, link.encode())
-        listener.bind((ADDRESS, port))
+        listener.bind((address, port))
         listener.listen(128)
         listener.setblocking(False)
     except OSError:
@@ -108,6 +110,7 @@ class MetadataProxy:
     """The metadata listeners of a host.
 
     The caller must set `owner`, which finds the port that has an address in a network.
+    `machine_owner` does the same for bare-metal ports.
     """
 
     def __init__(self, env: Env, api: ServiceLink, s3: S3Relay | None = None) -> None:
@@ -115,7 +118,9 @@ class MetadataProxy:
         self._gateway = GuestGateway(api, s3) if s3 else None
         self._env = env
         self._api = api
+        self._boot_relay = BootRelay(api)
         self.owner: PortLookup = no_owner
+        self.machine_owner: PortLookup = no_owner
         # By the ID of the port that the agent listens on.
         self._listeners: dict[str, MetadataListener] = {}
         self._slots = asyncio.Semaphore(CONCURRENT_MAX)
@@ -135,8 +140,8 @@ class MetadataProxy:
         return faults
 
     async def _open(self, listener: Listener) -> MetadataListener:
-        def bind(port: int) -> socket.socket:
-            return call_in_namespace(listener.space, partial(_socket, listener.link, port))
+        def bind(port: int, address: str = ADDRESS) -> socket.socket:
+            return call_in_namespace(listener.space, partial(_socket, listener.link, port, address))
 
         async with contextlib.AsyncExitStack() as cleanup:
             bound_socket = await self._env.offload(partial(bind, PORT))
@@ -151,6 +156,13 @@ class MetadataProxy:
                 cleanup.enter_context(tls_socket)
                 cleanup.push_async_callback(asyncio.wait, [task])
                 cleanup.callback(task.cancel)
+            for address in listener.boot_addresses:
+                http, nbd = [
+                    cleanup.enter_context(await self._env.offload(partial(bind, port, address)))
+                    for port in (BOOT_HTTP_PORT, BOOT_NBD_PORT)
+                ]
+                machine_of = partial(self.machine_owner, listener.network)
+                await cleanup.enter_async_context(self._boot_relay.serve(http, nbd, machine_of))
             return MetadataListener(listener, bound_socket, cleanup.pop_all())
 
     async def close(self, port_id: str) -> None:

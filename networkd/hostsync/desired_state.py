@@ -15,6 +15,7 @@ from typing import NamedTuple
 import msgspec
 
 from networkd.contract import (
+    BARE_METAL,
     Address,
     AllowedPair,
     DhcpOption,
@@ -195,6 +196,7 @@ def _port(rows: Rows, row: PortRow) -> Port:
         migrating_to=row["migrating_to"],
         former_hosts=tuple(row["former_hosts"].split()),
         billed_project_id=rows.billed_projects.get(row["id"], ""),
+        is_bare_metal=row["vnic_type"] == BARE_METAL,
     )
 
 

@@ -29,6 +29,9 @@ RESERVED_HOST_NAMES = frozenset(
     {"gateway", "instance-data", "isatap", "localhost", "metadata", "wpad"}
 )
 UNSPECIFIED = "0.0.0.0"  # noqa: S104 - a DHCP option value, not a bind address
+IPXE_DIRECTORY = "/usr/lib/ipxe"  # From Debian's package `ipxe`.
+# The iPXE build for each client architecture (RFC 4578): BIOS, and both codes of x86-64 UEFI.
+IPXE_LOADERS = {0: "undionly.kpxe", 7: "snponly.efi", 9: "snponly.efi"}
 
 
 def tag(identity: str) -> str:
@@ -248,6 +251,35 @@ def upstream(network: Network, name_servers: Iterable[str]) -> Iterator[str]:
         yield "bogus-priv"  # External servers cannot resolve private addresses.
 
 
+def boot_addresses(network: Network) -> dict[str, str]:
+    """Return the boot relay's IPv4 addresses by subnet ID, if the network has bare-metal ports."""
+    if network.kind != "flat" or not any(port.is_bare_metal for port in network.ports):
+        return {}
+    addresses = dhcp_addresses(network)
+    return {net.id: addresses[net.id] for net in served_subnets(network) if net.ip_version == 4}
+
+
+def boot_lines(network: Network) -> Iterator[str]:
+    """Yield the network boot configuration: iPXE by TFTP for firmware, and a script URL for iPXE.
+
+    The lines name no bare-metal port, so that a new port does not restart dnsmasq during another
+    machine's TFTP transfer. Guests with extra DHCP options are exempt, as they may set a boot file.
+    """
+    if not (addresses := boot_addresses(network)):
+        return
+    yield from ("dhcp-ignore=tag:!known", "dhcp-userclass=set:ipxe,iPXE")
+    yield from ("enable-tftp", "tftp-no-fail", f"tftp-root={IPXE_DIRECTORY}")
+    yield from (f"dhcp-match=set:arch{code},option:client-arch,{code}" for code in IPXE_LOADERS)
+    for port in network.ports:
+        if port.options and not port.is_bare_metal:
+            yield f"dhcp-mac=set:exempt,{values.mac(port.mac)}"
+    for subnet_id, address in addresses.items():
+        start = f"dhcp-boot=tag:{tag(subnet_id)},tag:!exempt"
+        yield f"{start},tag:ipxe,http://{address}/boot.ipxe"
+        for code, loader in IPXE_LOADERS.items():
+            yield f"{start},tag:!ipxe,tag:arch{code},{loader},,{address}"
+
+
 def service(
     network: Network, space: str, name_servers: Iterable[str] = ()
 ) -> tuple[Service, dict[str, str]]:
@@ -300,6 +332,7 @@ def service(
         f"dhcp-lease-max={max(1000, 2 * len(network.ports))}",
         *ranges(network),
         *tag_lines,
+        *boot_lines(network),
     )
     files = {"hosts": _text(hosts), "options": _text(options), "names": _text(dns_lines)}
     return Service(network.id, space, config, files, frozenset(leases)), faults

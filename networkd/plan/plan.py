@@ -104,11 +104,13 @@ class Listener(msgspec.Struct, frozen=True):
     """The place where the agent listens for one network's metadata requests.
 
     `link` is an interface in the namespace `space`. Only guests of `network` can reach it.
+    The boot relay for bare-metal machines listens on `boot_addresses`.
     """
 
     space: str
     link: str
     network: str
+    boot_addresses: tuple[str, ...] = ()
 
 
 class Claim(msgspec.Struct, frozen=True):

@@ -147,8 +147,12 @@ class PlanBuilder:
         link = network.bridge_veth(net, port.id, port.id, up=port.up)
         self.links[link.name] = link
         self.spaces[space.name] = space
-        self.listeners[port.id] = Listener(space.name, names.namespace_veth(port.id), net.id)
-        self.ports[port.id] = (space.name, names.namespace_veth(port.id))
+        device, boot_addresses = names.namespace_veth(port.id), dhcp.boot_addresses(net).values()
+        self.listeners[port.id] = Listener(space.name, device, net.id, tuple(boot_addresses))
+        self.ports[port.id] = (space.name, device)
+        for other in net.ports:
+            if other.is_bare_metal and other.host == self.state.host and other.up and net.up:
+                self.ports[other.id] = (space.name, device)
 
     def add_guest(self, net: Network, port: Port) -> None:
         """Plan a guest's tap if its rules are valid, otherwise record a fault."""
