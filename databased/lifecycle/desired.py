@@ -70,6 +70,11 @@ class Member:
 ReplicaSet = dict[str, Member]  # By instance ID.
 
 
+def _password_id(sealed: str) -> str:
+    """Return an ID that changes each time a password is set, because sealing uses a new nonce."""
+    return hashlib.sha256(sealed.encode()).hexdigest()[:16]
+
+
 def desired_state(member: Member, members: ReplicaSet) -> DesiredState:
     """Return a guest's desired state. Its secrets are still sealed, and it lacks the CA."""
     row, guest = member.row, member.guest
@@ -88,6 +93,7 @@ def desired_state(member: Member, members: ReplicaSet) -> DesiredState:
                 "name": user["name"],
                 "host": user["host"],
                 "password": user["password"] or None,
+                "password_id": _password_id(user["password"]),
                 "databases": user["databases"],
             }
             for user in member.catalog["users"]
@@ -95,6 +101,7 @@ def desired_state(member: Member, members: ReplicaSet) -> DesiredState:
         "tombstones": row["tombstones"],
         "root_enabled": bool(row["root_password"]),
         "root_password": row["root_password"] or None,
+        "root_password_id": _password_id(row["root_password"]),
         "settings": member.settings,
         "restart_count": row["restart_count"],
         "tls": {"key": row["tls"], "certificate": "", "ca": ""},

@@ -368,7 +368,7 @@ class DatabaseEngine(ABC):
 
         def ensure(name: str, aspect: str, action: Callable[..., None], *arguments: Any) -> None:
             keys.add(key := digest(name, aspect))
-            value = digest(salt, arguments, inputs.get(name))
+            value = digest(salt, arguments, inputs.get((name, aspect)))
             if digests.get(key) != value and name not in errors:
                 try:
                     action(client, *arguments)
@@ -378,9 +378,14 @@ class DatabaseEngine(ABC):
                     digests[key] = value
                     changed.add(name)
 
-        inputs = {
-            "system users": [desired["replication_password"]],
-            "root": [desired["root_enabled"], desired["root_password"]],
+        # The values besides its arguments whose change repeats an action, by name and aspect.
+        inputs: dict[tuple[str, str], object] = {
+            ("system users", ""): [desired["replication_password"]],
+            ("root", ""): [
+                desired["root_enabled"],
+                desired["root_password"],
+                desired["root_password_id"],
+            ],
         }
         ensure("system users", "", self.set_system_users)
         if errors:
@@ -392,6 +397,7 @@ class DatabaseEngine(ABC):
         for user in desired["users"]:
             name, host, grants = f"user {user['name']}", user["host"], user["databases"]
             if (password := user["password"]) is not None:
+                inputs[name, f"password {host}"] = user["password_id"]
                 ensure(name, f"password {host}", self.set_password, user["name"], host, password)
             if any(f"database {database}" in changed for database in grants):
                 digests.pop(digest(name, f"grants {host}"), None)

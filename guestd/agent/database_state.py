@@ -27,12 +27,14 @@ class User(TypedDict):
     Attributes:
         host: The client address pattern. PostgreSQL supports only `ANY_HOST`.
         password: None preserves the password of an existing user, and creates no user.
+        password_id: It changes each time that the API sets the password, even to the same value.
         databases: The databases to grant. Only a tombstone revokes a grant.
     """
 
     name: str
     host: str
     password: str | None
+    password_id: str
     databases: list[str]
 
 
@@ -72,6 +74,7 @@ class DesiredState(TypedDict):
         is_new_volume: Permits formatting a blank volume and initializing the engine on it.
         volume_gb: The agent waits until the device has this size, and grows the file system.
         root_password: None preserves the password.
+        root_password_id: The equivalent of a user's `password_id`.
         settings: Values that `databased.datastores` has validated.
         restart_count: A change restarts the engine.
         source_address: The IP address of a replica's primary, otherwise "".
@@ -87,6 +90,7 @@ class DesiredState(TypedDict):
     tombstones: list[Tombstone]
     root_enabled: bool
     root_password: str | None
+    root_password_id: str
     settings: dict[str, SettingValue]
     restart_count: int
     tls: Tls

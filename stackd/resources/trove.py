@@ -243,7 +243,8 @@ class Instance(RestResource):
             if name not in existing_users:
                 await self._call(context, "POST", "/users", {"users": [_user_body(user)]})
             elif user != old_users.get(name):
-                await self._update_user(context, existing_users[name], user)
+                old_password = old_users.get(name, {}).get("password")
+                await self._update_user(context, existing_users[name], user, old_password)
         for name in (old_users.keys() - users.keys()) & existing_users.keys():
             await self._call(context, "DELETE", _user_path(existing_users[name]))
         # A database that the failed update listed may be older than that update, or already in use.
@@ -265,14 +266,21 @@ class Instance(RestResource):
             query = f"?{links[0].partition('?')[2]}"
 
     async def _update_user(
-        self, context: ResourceContext, existing: JsonObject, user: JsonObject
+        self,
+        context: ResourceContext,
+        existing: JsonObject,
+        user: JsonObject,
+        old_password: str | None,
     ) -> None:
         path, granted = _user_path(existing), _by_name(existing["databases"]).keys()
         if grants := [{"name": name} for name in user["databases"] if name not in granted]:
             await self._call(context, "PUT", f"{path}/databases", {"databases": grants})
         for name in granted - {*user["databases"]}:
             await self._call(context, "DELETE", f"{path}/databases/{quote(name, safe='')}")
-        fields = {"password": user["password"], "host": user.get("host") or "%"}
+        fields = {"host": user.get("host") or "%"}
+        # Sending an unchanged password would undo a change that the user made in SQL.
+        if user["password"] != old_password or context.row["status"] == FAILED:
+            fields["password"] = user["password"]
         await self._call(context, "PUT", path, {"user": fields})
 
     async def check_create_complete(self, context: ResourceContext) -> bool:

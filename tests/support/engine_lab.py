@@ -127,6 +127,7 @@ class Guest:
             "tombstones": [],
             "root_enabled": True,
             "root_password": None if source else ROOT_PASSWORD,
+            "root_password_id": "",
             "settings": {},
             "restart_count": 0,
             "tls": lab.tls(self.address),

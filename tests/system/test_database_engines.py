@@ -74,7 +74,8 @@ def database(name: str, character_set: str = "", collate: str = "") -> dict[str,
 
 
 def user(name: str, password: str | None, *databases: str) -> dict[str, Any]:
-    return {"name": name, "host": "%", "password": password, "databases": list(databases)}
+    secret = {"password": password, "password_id": ""}
+    return {"name": name, "host": "%", **secret, "databases": list(databases)}
 
 
 def tombstone(kind: str, name: str, new_name: str = "") -> dict[str, str]:
@@ -208,6 +209,12 @@ def test_branch_and_promotion_preserve_changes_made_in_sql(primary: Guest) -> No
         assert (observed["databases"], observed["users"]) == (["app", "late"], before["users"])
         for name in ("ann", "bob", "root"):
             guest.sql("SELECT 1", name, "new")
+
+    # The API sets the same passwords again, except for bob.
+    users = [user("ann", "old", "app") | {"password_id": "2"}, user("bob", "old", "app")]
+    branch.apply(users=users, root_password_id="2")
+    for name, password in ("ann", "old"), ("bob", "new"), ("root", ROOT_PASSWORD):
+        branch.sql("SELECT 1", name, password)
 
 
 @pytest.mark.parametrize("lab", ["postgresql"], indirect=True)

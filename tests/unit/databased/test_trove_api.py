@@ -6,6 +6,7 @@ import json
 from collections.abc import Iterator
 from importlib import resources
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 import yaml
@@ -148,7 +149,7 @@ def test_user_changes_are_in_effect_when_the_request_ends(trove: Trove) -> None:
     trove.send(202, f"PUT {main}/users/a%2eb%40%25/databases", logs)
     trove.send(202, f"PUT {main}/users/a.b", {"user": {"name": "reporter"}})
     reporter = {"name": "reporter", "host": "%", "password": "second", "databases": ["logs"]}
-    assert reporter in trove.desired["users"]
+    assert reporter | {"password_id": ANY} in trove.desired["users"]
     trove.send(202, f"DELETE {main}/databases/logs")
     assert trove.show(f"{main}/users/reporter/databases") == []
     trove.send(202, f"DELETE {main}/users/reporter")
@@ -158,6 +159,15 @@ def test_user_changes_are_in_effect_when_the_request_ends(trove: Trove) -> None:
         ("logs", ""),
         ("reporter", ""),
     ]
+
+
+def test_setting_the_same_password_reaches_the_agent(trove: Trove) -> None:
+    path, (before,) = f"{trove.main}/users/app", trove.desired["users"]
+    trove.send(202, f"PUT {path}", {"user": {"host": "%"}})
+    assert trove.desired["users"] == [before]
+    trove.send(202, f"PUT {path}", {"user": {"password": before["password"]}})
+    (after,) = trove.desired["users"]
+    assert {key for key in after if after[key] != before[key]} == {"password_id"}
 
 
 def test_lists_include_valid_objects_that_were_created_in_sql(trove: Trove) -> None:
@@ -183,7 +193,7 @@ def test_changing_a_user_revokes_only_the_requested_grant(trove: Trove) -> None:
     trove.send(400, f"PUT {users}", {"users": [change | {"database": "shop"}]})
     trove.send(400, f"PUT {users}/manual/databases", {"databases": [SHOP | {"collate": "C"}]})
     trove.send(202, f"PUT {users}", {"users": [change]})
-    assert change | {"databases": ["shop"]} in trove.desired["users"]
+    assert change | {"databases": ["shop"], "password_id": ANY} in trove.desired["users"]
     assert trove.show(f"{users}/manual/databases") == [{"name": "extra"}, SHOP]
     trove.send(202, f"DELETE {users}/manual/databases/extra")
     assert [(t["kind"], t["database"]) for t in trove.tombstones.values()] == [("grant", "extra")]
