@@ -18,7 +18,6 @@ from databased.lifecycle.desired import Member, ReplicaSet, desired_state, ingre
 from databased.lifecycle.plan import Action
 from databased.service import Service
 from databased.tables import InstanceRow, backup, instance
-from guestd.agent.database_state import Tombstone
 from guestd.contract import Guest, GuestRequest
 from networkd.tables.router import floatingip
 
@@ -50,21 +49,6 @@ async def read_replica_set(db: Connection, service: Service, instance_id: str) -
     members = await records.replica_set(db, row)
     guests = await service.guests.get(db, [member["id"] for member in members])
     return {m["id"]: await _read_member(db, m, guests.get(m["id"])) for m in members}
-
-
-def _repeatable_tombstones(primary: Member) -> list[Tombstone]:
-    """Return the tombstones that a successor may run although the primary may have run them.
-
-    Repeating the deletion of a name that has been used again would destroy the new object. That
-    cannot be excluded for a database, because SQL can create one.
-    """
-    grants = {user["name"]: user["databases"] for user in primary.catalog["users"]}
-    return [
-        entry
-        for entry in primary.row["tombstones"]
-        if (entry["kind"] == "user" and entry["name"] not in grants)
-        or (entry["kind"] == "grant" and entry["database"] not in grants.get(entry["name"], ()))
-    ]
 
 
 @dataclass(frozen=True)
@@ -175,7 +159,8 @@ class Executor:
             moved += ["backup_time", "backup_retention_days", "next_backup_us"]
         of_old, of_new = ({name: row.get(name) for name in moved} for row in (old, new))
         step = records.step_columns(service.now_us(), new["status"], "take_over")
-        step["tombstones"] = _repeatable_tombstones(self.member)
+        # The replicated ledger makes the successor skip the tombstones whose effects it has.
+        step["tombstones"] = old["tombstones"]
         await records.update(db, service, new, cast("Any", of_old | step))
         await self._set(**of_new, tombstones=[])
 

@@ -217,6 +217,23 @@ def test_branch_and_promotion_preserve_changes_made_in_sql(primary: Guest) -> No
         branch.sql("SELECT 1", name, password)
 
 
+def test_new_primary_runs_only_the_deletions_that_it_lacks(primary: Guest) -> None:
+    primary.apply(databases=[database("app"), database("pending")])
+    replica = add_replica(primary)
+    tombstones = [tombstone("database", "app")]
+    primary.apply(tombstones=tombstones)
+    primary.sql("CREATE TABLE t (id int); INSERT INTO t VALUES (1)")
+    primary.apply(role="fenced")
+    replica.catch_up(primary)
+    observed = replica.apply(
+        role="primary",
+        source_address="",
+        databases=[database("app")],
+        tombstones=[*tombstones, tombstone("database", "pending")],
+    )
+    assert (observed["databases"], row_count(replica)) == (["app"], 1)
+
+
 @pytest.mark.parametrize("lab", ["postgresql"], indirect=True)
 def test_failed_deletion_is_reported_and_never_repeated(primary: Guest) -> None:
     primary.apply(settings={"max_prepared_transactions": 1}, restart_count=1)

@@ -299,7 +299,7 @@ def test_ejection_stops_the_primary_and_elects_the_best_replica(cloud: Lifecycle
 
 
 @pytest.mark.long
-def test_new_primary_does_not_repeat_the_deletion_of_a_reused_name(cloud: LifecycleHarness) -> None:
+def test_new_primary_receives_the_pending_deletions(cloud: LifecycleHarness) -> None:
     old = cloud.create(databases=CONTENTS["databases"], users=[ALICE, ALICE | {"name": "bob"}])
     new = cloud.create(replica_of=old)
     cloud.engines[old].is_silent = True
@@ -310,7 +310,7 @@ def test_new_primary_does_not_repeat_the_deletion_of_a_reused_name(cloud: Lifecy
     cloud.wait(100)
     assert cloud.action(old, "eject_replica_source").status == 202
     cloud.wait_until(lambda: cloud.engines[new].desired["role"] == "primary", 300)
-    assert cloud.engines[new].deleted_names == {"bob"}
+    assert cloud.engines[new].deleted_names == {"shop", "alice", "bob"}
 
 
 @pytest.mark.long
