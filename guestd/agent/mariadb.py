@@ -10,6 +10,7 @@ import hashlib
 import ipaddress
 import re
 import signal
+from contextlib import suppress
 from pathlib import Path
 
 from .data_volume import MIB, MOUNT_POINT, EngineError, make_directory, run, write_file
@@ -97,6 +98,29 @@ def _grants(client: Client, name: str, host: str) -> list[str]:
 def _revoke(client: Client, pattern: str, name: str, host: str) -> None:
     client.query(f"REVOKE ALL ON {quote(pattern, '`')}.* FROM {_account(name, host)}")
     client.query(f"KILL CONNECTION USER {_account(name, '%')}")
+
+
+def enforce_log_limit(client: Client, directory: Path, limit_bytes: int) -> None:
+    """Purge the binary log files beyond a limit, even if a replica is still reading them.
+
+    The server never purges a file that a connected replica reads. The replicas are therefore
+    disconnected first; those whose files remain reconnect and continue.
+    """
+    sizes: dict[str, int] = {}
+    # SHOW BINARY LOGS would wait for a commit that is blocked by a full volume.
+    paths = [path for path in directory.glob("binlog.*") if path.suffix[1:].isdigit()]
+    for path in sorted(paths, key=lambda path: int(path.suffix[1:])):
+        with suppress(FileNotFoundError):  # The server has just purged the file.
+            sizes[path.name] = path.stat().st_size
+    names = list(sizes)
+    # The active file is still growing, and the oldest one may hold a single large transaction.
+    if sum(sizes[name] for name in names[1:-1]) <= limit_bytes:
+        return
+    while len(names) > 1 and sum(map(sizes.__getitem__, names)) > limit_bytes:
+        del names[0]
+    client.query(f"KILL CONNECTION USER {_account(REPLICATION_USER, '%')}")
+    client.query("DO sleep(0.1)")  # If a session outlasts this, the next call purges its file.
+    client.query(f"PURGE BINARY LOGS TO {quote(names[0])}")
 
 
 class MariaDB(DatabaseEngine):
@@ -292,6 +316,7 @@ class MariaDB(DatabaseEngine):
             f" ('{ROOT_USER}', '{REPLICATION_USER}') ORDER BY 1, 2, 3 LIMIT {LIST_ROWS_MAX}"
         )
         settings = self._settings()
+        enforce_log_limit(client, self.directory / "log", int(settings["max_binlog_total_size"]))
         state: ObservedState = {
             "version": status["version"].partition("-")[0],
             "writable": status["read_only"] in ("0", "OFF"),

@@ -451,17 +451,17 @@ def test_fence_blocks_prepared_transactions(primary: Guest) -> None:
 
 def test_replica_fails_when_the_bounded_log_is_gone(primary: Guest) -> None:
     if primary.lab.engine == "mariadb":
-        # A dead replica's connection retains its binary log file until this timeout.
-        primary.apply(settings={"net_write_timeout": 1})
+        # The dead replica's connection stays open, like that of a frozen replica.
+        primary.apply(settings={"net_write_timeout": 3600})
     replica = add_replica(primary)
     replica.call("stop")
     replica.kill()
     if primary.lab.engine == "mariadb":
         primary.sql("CREATE TABLE b (v longtext)")
         write = "INSERT INTO b VALUES (repeat('x', 8000000)); TRUNCATE b;"
-        primary.sql(write * 3)
-        until(lambda: "Binlog Dump" not in primary.sql("SHOW PROCESSLIST"), "the write timeout")
-        primary.sql(write * 40)
+        primary.sql(write * 45)
+        size = "du -sm /data/mariadb/log 2>/dev/null | cut -f1"
+        until(lambda: primary.call("observe") and int(primary.shell(size)) < 280, "the purge")
     else:
         primary.sql(
             "SELECT length(pg_logical_emit_message(true, '', repeat('x', 8000000))::text);" * 50
