@@ -155,6 +155,28 @@ async def _server_fields(
     return fields
 
 
+async def _zone(cloud: Cloud, port: JsonObject, requested: str | None) -> str | None:
+    """Return the requested zone, or else the zone of the primary interface's subnet.
+
+    Raises:
+        Refused: The subnet was created in another zone.
+    """
+    if not port["fixed_ips"]:
+        return requested
+    subnet_id = port["fixed_ips"][0]["subnet_id"]
+    zone: str | None = (await records.get(cloud, ids.SUBNET, subnet_id)).get("zone")
+    if requested and zone and requested != zone:
+        # An alias matches the name of its compute zone, but not another alias.
+        natives = [await zones.compute_zone(cloud, name) for name in (requested, zone)]
+        if natives[0] != zone and natives[1] != requested:
+            text = (
+                f"Value ({requested[:80]}) for parameter availabilityZone is invalid. "
+                f"Subnet '{ids.SUBNET.ec2_id(subnet_id)}' is in the availability zone {zone}"
+            )
+            raise Refused("InvalidParameterValue", text)
+    return requested or zone
+
+
 async def _create_server(
     request: Ec2Request, parameters: JsonObject, fields: JsonObject
 ) -> JsonObject:
@@ -164,9 +186,7 @@ async def _create_server(
         await _network(request, each, is_only=len(specifications) == 1) for each in specifications
     ]
     port = await resources.fetch(cloud, INTERFACE, networks[0]["port"])
-    zone = parameters.get("Placement", {}).get("AvailabilityZone")
-    for address in port["fixed_ips"][:1]:
-        zone = zone or (await records.get(cloud, ids.SUBNET, address["subnet_id"])).get("zone")
+    zone = await _zone(cloud, port, parameters.get("Placement", {}).get("AvailabilityZone"))
     for address in vpcs.ipv4_addresses(port)[:1]:
         # Names are not unique, and Ansible's inventory merges instances with equal DNS names.
         fields = fields | {"hostname": "ip-" + address["ip_address"].replace(".", "-")}

@@ -299,3 +299,15 @@ def test_aws_zone_names_are_aliases(site: OrchestrationHarness, ec2: Any) -> Non
     today = f"{instance['LaunchTime']:%Y-%m-%d}T*"
     assert ec2.describe_instances(Filters=filters({"launch-time": today}))["Reservations"]
     assert ec2.describe_volumes(Filters=filters({"create-time": today}))["Volumes"]
+
+
+def test_placement_must_be_in_the_zone_of_the_subnet(ec2: Any) -> None:
+    region = ec2.describe_regions()["Regions"][0]["RegionName"]
+    vpc = ec2.create_vpc(CidrBlock="10.9.0.0/16")["Vpc"]["VpcId"]
+    subnet = ec2.create_subnet(VpcId=vpc, CidrBlock="10.9.0.0/24", AvailabilityZone=f"{region}b")
+    request = LAUNCH | {"SubnetId": subnet["Subnet"]["SubnetId"]}
+    other = {"AvailabilityZone": f"{region}a"}
+    assert error_code(ec2.run_instances, **request, Placement=other) == "InvalidParameterValue"
+    assert ec2.describe_network_interfaces()["NetworkInterfaces"] == []
+    for zone in f"{region}b", "nova":
+        ec2.run_instances(**request, Placement={"AvailabilityZone": zone})
