@@ -31,7 +31,7 @@ from core.sql import rows
 from stackd import image_catalog
 from stackd.api import hidden_parameters
 from stackd.api.view import mask_credentials, masked, resolve_or_none, text_of
-from stackd.cloudformation import change_sets, signals, view
+from stackd.cloudformation import capabilities, change_sets, signals, view
 from stackd.cloudformation.backend import call_orchestration, find_stack, update_stack
 from stackd.cloudformation.change_set_actions import ChangeSetActions
 from stackd.cloudformation.params import (
@@ -57,9 +57,8 @@ FORM_BYTES_MAX = 2 << 20
 NAMESPACE = "http://cloudformation.amazonaws.com/doc/2010-05-15/"
 NO_UPDATE = "No updates are to be performed."
 TEMPLATE_PARAMS = {"TemplateBody", "TemplateURL", "UsePreviousTemplate"}
-STACK_PARAMS = {"StackName", "Parameters", "Tags", *TEMPLATE_PARAMS}
-# Client acknowledgements that are accepted and ignored.
-IGNORED_PARAMS = {"Capabilities", "ClientRequestToken"}
+STACK_PARAMS = {"StackName", "Parameters", "Tags", "Capabilities", *TEMPLATE_PARAMS}
+IGNORED_PARAMS = {"ClientRequestToken"}
 Handler = Callable[[ApiRequest, Params], Awaitable[Mapping[str, Any] | None]]
 
 
@@ -213,6 +212,9 @@ class CloudFormation:
     async def create(self, call: ApiRequest, params: Params) -> Params:
         """Handle CreateStack."""
         body = request_body(params, None)
+        await self._service.offload(
+            capabilities.check, body["template"], params.get("Capabilities")
+        )
         disable_rollback = is_true(params.get("DisableRollback"))
         if "OnFailure" in params:
             disable_rollback = disables_rollback(params["OnFailure"])
@@ -231,6 +233,9 @@ class CloudFormation:
         async with self._database.read() as db:
             row = await find_stack(db, call, params.get("StackName"))
         body = request_body(params, reusable_stack(call, row))
+        await self._service.offload(
+            capabilities.check, body["template"], params.get("Capabilities")
+        )
         images = await image_catalog.load(self._service, call, body)
         has_same_images = images == row["definition"].get("images", {})
         if has_same_images and await self._service.offload(changes_nothing, row, body):
@@ -448,6 +453,7 @@ class CloudFormation:
             "ResourceTypes": sorted({resource.type for resource in template.resources.values()}),
             "Version": template.version,
             "DeclaredTransforms": [],
+            **capabilities.required_by(raw),
         }
 
     async def validate(self, call: ApiRequest, params: Params) -> Params:
@@ -466,7 +472,11 @@ class CloudFormation:
             {name: parameter[name] for name in names}
             for parameter in view.parameter_declarations(raw, parsed_template)
         ]
-        return {"Parameters": parameters, "Description": parsed_template.description or None}
+        return {
+            "Parameters": parameters,
+            "Description": parsed_template.description or None,
+            **capabilities.required_by(raw),
+        }
 
     async def list_exports(self, call: ApiRequest, params: Params) -> Params:
         """Handle ListExports."""

@@ -13,7 +13,7 @@ from core.sql import rows
 from stackd import image_catalog
 from stackd.admin_rights import contributing_admins
 from stackd.api.view import resolve_or_none
-from stackd.cloudformation import change_sets, view
+from stackd.cloudformation import capabilities, change_sets, view
 from stackd.cloudformation.backend import call_orchestration, find_stack, update_stack
 from stackd.cloudformation.names import change_set_arn
 from stackd.cloudformation.params import (
@@ -58,6 +58,9 @@ class ChangeSetActions:
             raise invalid("IncludeNestedStacks is not supported")
         row = await self._target_stack(call, params, is_new=change_set_type == "CREATE")
         body = request_body(params, None if row is None else reusable_stack(call, row))
+        await self._service.offload(
+            capabilities.check, body["template"], params.get("Capabilities")
+        )
         if "OnStackFailure" in params:
             body["disable_rollback"] = disables_rollback(params["OnStackFailure"])
         elif change_set_type == "CREATE":
