@@ -7,7 +7,7 @@ import importlib
 import resource
 import shutil
 import sys
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +17,7 @@ from apid.operate.backup_checks import check_backups
 from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, check_cloud, is_serving
 from apid.operate.processes import AGENT_SUPERVISOR, processes
 from apid.operate.shared_settings_checks import check_shared_settings
-from apid.services import runs_guests
+from apid.services import disabled_services, runs_guests
 from cli.cloud.floating_ips import floating_ip_warnings
 from cli.cloud.up import command_line_for
 from cli.options import data_option
@@ -84,6 +84,7 @@ def check_installation(installation: Installation) -> Iterator[Finding]:
         yield from asyncio.run(check_high_availability(env, installation))
         if is_serving(rows, "apid"):
             yield from check_floating_ips(installation)
+    yield from check_haproxy(config.without)
     if runs_guests(installation.config().without) and installation.separate_agents():
         yield from check_separate_agents(installation, rows)
     elif runs_guests(installation.config().without) and is_serving(rows, "apid"):
@@ -91,6 +92,19 @@ def check_installation(installation: Installation) -> Iterator[Finding]:
 
         if not prerequisites.missing():
             yield from check_egress(installation)
+
+
+def check_haproxy(without: Collection[str]) -> Iterator[Finding]:
+    """Check that HAProxy is installed, unless the setting `without` excludes load balancers."""
+    if not runs_guests(without) or "load-balancer" in disabled_services(without):
+        return
+    from balancerd.agent import haproxy  # Imported here, because the service is optional.
+
+    if missing := haproxy.missing_prerequisite():
+        advice = "load balancers cannot run on this machine until you install it"
+        yield Finding("HAProxy", True, f"{missing}; {advice}", note=True)
+    else:
+        yield Finding("HAProxy", True, "installed")
 
 
 def check_separate_agents(

@@ -6,6 +6,7 @@ import datetime as dt
 from typing import Any
 
 import msgspec
+import pytest
 
 from apid.operate.health_checks import (
     check_certificate,
@@ -14,6 +15,7 @@ from apid.operate.health_checks import (
     network_findings,
     process_finding,
 )
+from cli.cloud.doctor import check_haproxy
 from objectd import wire
 from ring.build import build
 from tests.model import rings
@@ -100,3 +102,13 @@ def test_ring_with_too_few_partitions_is_reported() -> None:
     (finding,) = check_partition_count(coarse)
     assert (finding.good, finding.note) == (True, True)
     assert finding.text.startswith("16 partitions are too few for 9 devices: a device holds 5.3")
+
+
+def test_missing_haproxy_is_a_note_if_load_balancers_are_enabled(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("shutil.which", lambda *_, **__: None)
+    (finding,) = check_haproxy(())
+    assert (finding.good, finding.note) == (True, True)
+    assert "Debian package haproxy" in finding.text
+    assert [*check_haproxy(["load-balancer"]), *check_haproxy(["compute"])] == []
