@@ -55,7 +55,7 @@ LAUNCH_PROPERTIES = (
 # Properties that a group passes on to its members.
 TARGET_PROPERTIES = {
     ARNS: Property("list", change=IN_PLACE),
-    "HealthCheckType": target_groups.limited_to("EC2", "ELB", IN_PLACE),
+    "HealthCheckType": Property(allowed=("EC2", "ELB"), change=IN_PLACE),
     "HealthCheckGracePeriod": Property("integer", minimum=0, change=IN_PLACE),
 }
 
@@ -189,6 +189,16 @@ class Member(Instance):
         for arn in context.data.get("dropped_targets", ()):
             await target_groups.deregister(context, arn)
         return True
+
+    async def start_action(self, context: ResourceContext, action: str) -> None:
+        """Fail a check if the health check type is ELB and a target group reports a failure."""
+        values = context.properties
+        age_s = (context.service.now_us() - context.row["created_us"]) / 1e6
+        is_due = action == stacks.CHECK and age_s >= (values.get("HealthCheckGracePeriod") or 0)
+        if is_due and values.get("HealthCheckType") == "ELB":
+            for arn in _target_groups(values):
+                await target_groups.check_target_health(context, arn)
+        await super().start_action(context, action)
 
     async def remove(self, context: ResourceContext) -> None:
         """Delete the instance. If it is in a target group, `is_deleted` does that later."""

@@ -303,6 +303,14 @@ async def deregister(context: ResourceContext, arn: str) -> int:
     return int(settings_of(group["properties"]["TargetGroupAttributes"], SETTINGS)[DELAY])
 
 
+async def check_target_health(context: ResourceContext, arn: str) -> None:
+    """Raise Refused if the instance of `context` fails the health check of a target group."""
+    for pool in await _pools_of(context, arn):
+        path = f"{BASE}/pools/{pool['id']}/members?name={context.id}"
+        if any(item["operating_status"] == "ERROR" for item in await context.get(path, "members")):
+            raise Refused("Unhealthy", f"the instance fails the health check of {arn}")
+
+
 class TargetGroup(ResourceType):
     """AWS::ElasticLoadBalancingV2::TargetGroup: a set of targets and their health check."""
 

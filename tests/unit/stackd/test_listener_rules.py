@@ -64,14 +64,6 @@ def test_inexpressible_actions_are_rejected_by_name(actions: Any, words: str) ->
     assert (caught.value.code, words in caught.value.message) == ("NotSupported", True)
 
 
-def test_group_rejects_the_health_check_type_elb() -> None:
-    group = RESOURCE_TYPES["AWS::AutoScaling::AutoScalingGroup"]
-    values = {"MinSize": 1, "MaxSize": 1, "LaunchConfigurationName": "launch"}
-    group.validate_properties(values | {"HealthCheckType": "EC2"}, "here")
-    with pytest.raises(TemplateFault, match="ELB is not supported"):
-        group.validate_properties(values | {"HealthCheckType": "ELB"}, "here")
-
-
 def test_lbaas_names_are_aliases() -> None:
     assert is_same_type("OS::Neutron::LBaaS::Pool", "OS::Octavia::Pool")
 
