@@ -176,10 +176,23 @@ class VolumeAPI:
                     unmarked=True,
                 )
 
+    async def attachable_volume(
+        self, db: Connection, context: RequestContext, volume_id: str
+    ) -> Volume:
+        """Return a volume that policy allows the caller to attach, or raise Refused."""
+        block_context = self._context_for_rule(context, "volume:attachment_create")
+        with faults_as_errors():
+            return await _to_volume(db, await _get_authorized_volume(db, block_context, volume_id))
+
+    async def attachment_connection(self, db: Connection, attachment_id: str) -> JsonObject | None:
+        """Return an attachment's connection info: empty without an export, None if it has ended."""
+        row = await rows.by_id(db, attachments.TABLE, attachment_id)
+        return None if row is None else attachments.flatten_connection(row["connection"])
+
     async def attachment_create(
-        self, db: Connection, context: RequestContext, volume_id: str, server_id: str
+        self, db: Connection, context: RequestContext, volume_id: str, server_id: str | None
     ) -> str:
-        """Reserve a volume for a server and return the new attachment's ID.
+        """Reserve a volume for a server or a bare-metal node (None); return the attachment's ID.
 
         The volume may still be `creating`. Every call creates a new attachment.
 

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from authd.vault import Vault
+from blockd.volume_api import VolumeAPI
 from core.service.base import BaseService
 from core.sql.database import Connection
 from imaged.image_api import ImageAPI
@@ -40,6 +41,8 @@ class Service(BaseService):
     networks: PortAPI
     images: ImageAPI
     vault: Vault
+    volumes: VolumeAPI = field(default=None, kw_only=True)  # type: ignore[assignment]
+    cluster_key: bytes = field(default=b"", kw_only=True, repr=False)  # Derives export keys.
     hooks: Hooks = field(default_factory=Hooks, kw_only=True)
 
     def seal(self, node_id: str, secret: str) -> str:

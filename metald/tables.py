@@ -161,12 +161,19 @@ class VolumeConnectorRow(TypedDict):
 
 
 class VolumeTargetRow(TypedDict):
-    """A volume of a node. A target with boot index 0 makes the node diskless."""
+    """A volume of a node. A target with boot index 0 makes the node diskless.
+
+    Attributes:
+        volume_project_id: The volume's project, if the author of the target may attach the volume.
+        attachment_id: The Block Storage attachment, while the node is deployed.
+    """
 
     id: Id
     node_id: NodeId
     volume_type: str
     volume_id: Indexed
+    volume_project_id: str | None
+    attachment_id: str | None
     boot_index: int
     properties: JsonObject
     extra: JsonObject

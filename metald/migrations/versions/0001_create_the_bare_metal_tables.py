@@ -240,6 +240,8 @@ def upgrade() -> None:
         sa.Column("node_id", sa.String(length=64), nullable=False),
         sa.Column("volume_type", sa.String(length=64), nullable=False),
         sa.Column("volume_id", sa.String(length=64), nullable=False),
+        sa.Column("volume_project_id", sa.String(length=64), nullable=True),
+        sa.Column("attachment_id", sa.String(length=64), nullable=True),
         sa.Column("boot_index", sa.BigInteger(), nullable=False),
         sa.Column("properties", sa.JSON(), nullable=False),
         sa.Column("extra", sa.JSON(), nullable=False),
