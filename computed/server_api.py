@@ -19,6 +19,7 @@ import sqlalchemy as sa
 
 from computed import states
 from computed.access import authorize, get_authorized_server, get_unlocked_server
+from computed.bare_metal import is_bare_metal
 from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.create import request as create_request
 from computed.create import transaction
@@ -238,6 +239,8 @@ class ServerAPI:
             raise invalid("When resizing, instances must change flavor!")
         old = row["flavor"]
         new = flavors.embedded_flavor(await create_request.get_flavor(db, context, flavor_id))
+        if is_bare_metal(new):
+            raise invalid("A virtual server cannot be resized to a bare-metal flavor.")
         if row["image_id"] and new["disk_gb"] < old["disk_gb"] and not keep_root_size:
             if new["disk_gb"] == 0:
                 raise invalid("Resize to zero disk flavor is not allowed.")

@@ -11,6 +11,7 @@ from typing import Any
 
 from authd.vault import Vault
 from blockd.volume_api import VolumeAPI
+from computed.bare_metal import BareMetalDriver
 from computed.remote import HostAgents
 from core.api.context import RequestContext
 from core.api.in_process_client import InProcessClient
@@ -45,6 +46,8 @@ class Service(BaseService):
 
     # Serves the EC2 metadata paths, if the EC2 service is running. It has at most one item.
     ec2_metadata: list[Ec2Metadata] = field(default_factory=list)
+    # The driver for bare-metal servers, if that service is running. It has at most one item.
+    bare_metal: list[BareMetalDriver] = field(default_factory=list)
 
     def context(self, project_id: str = "", user_id: str = "") -> RequestContext:
         """Return a request context in which background work acts as a user with the member role.

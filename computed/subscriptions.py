@@ -10,6 +10,7 @@ from functools import partial
 
 import sqlalchemy as sa
 
+from computed.bare_metal import is_bare_metal
 from computed.db import servers
 from computed.db.servers import DISKS, ActionStart, notify_host
 from computed.jobs.devices import address_entries, get_ports
@@ -59,7 +60,8 @@ async def on_volumes_extended(service: Service, db: Connection, volume_ids: Sequ
             continue
         volume = await service.volumes.volume(db, service.context(), servers.volume_id_of(disk))
         await rows.update(db, DISKS, disk["id"], {"size_gb": volume.size_gb})
-        if disk["hidden"]:  # Local disks grow only while the guest is off.
+        # Local disks grow only while the guest is off. A bare-metal node has no agent to notify.
+        if disk["hidden"] or is_bare_metal(row["flavor"]):
             continue
         columns = servers.power_request_columns(
             row, row["power"], "resize_disk", servers.attachment_id_of(disk)

@@ -291,10 +291,12 @@ INTERFACES: Mapping[str, Rule] = {
 }
 
 HOSTS: Mapping[str, Rule] = {
+    # The host of a bare-metal server is the ID of its node's resource provider.
     "server-on-unknown-host": Rule(
         "server {name} ({id}) is on host {host}, but there is no such host",
         """SELECT id, name, host FROM server
-        WHERE host != '' AND host NOT IN (SELECT name FROM compute_host)""",
+        WHERE host != '' AND host NOT IN (SELECT name FROM compute_host)
+        AND host NOT IN (SELECT provider_id FROM compute_inventory)""",
     ),
     "server-stuck": Rule(
         "server {name} ({id}) is {vm_state} and {task}, but no job is processing it",

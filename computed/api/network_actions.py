@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 from computed.access import get_authorized_server
 from computed.api.base import Resource
+from computed.bare_metal import check_action
 from computed.db import servers
 from computed.fault import error_message
 from computed.jobs.devices import get_ports
@@ -144,6 +145,8 @@ class NetworkActions(Resource):
         """Update the groups of all the server's ports and of the server row atomically."""
         async with self._database.write() as db:
             row = await get_authorized_server(db, call)
+            if add:  # Nothing filters the traffic of a bare-metal node.
+                check_action(row, "addSecurityGroup")
             group_id = await self._resolve_group_id(db, call, call.body_as(GroupArguments)["name"])
             networks, service_context = self._service.networks, self._service.context()
             remaining_group_ids, was_associated = set[str](), False

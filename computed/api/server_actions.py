@@ -19,6 +19,7 @@ from computed.api.network_actions import NetworkActions
 from computed.api.paths import with_project_variants
 from computed.api.server_view import render_server
 from computed.api.servers import updated_columns, without_extended_attributes
+from computed.bare_metal import check_action, is_bare_metal
 from computed.create import request as create_request
 from computed.create import transaction
 from computed.db import consoles, live_migrations, servers
@@ -266,8 +267,11 @@ class ServerActions(Resource):
                 "image_id": image.id if reimage else "",
                 "image": image_metadata,
             }
+            has_root_clone = has_local_root and not is_bare_metal(row["flavor"])
             if has_local_root:
                 columns |= {"image_id": image.id, "image": image_metadata}
+                job_params = {"image_id": ""}
+            if has_root_clone:
                 await rows.insert(db, servers.DISKS, new_root)
                 before: RootDiskColumns = {
                     "image_id": row["image_id"],
@@ -276,7 +280,7 @@ class ServerActions(Resource):
                 }
                 columns["root_device"] = device
                 job_params = {"disk_id": new_root["id"], "before": before}
-            job_kind = "server.rebuild" if has_local_root else "server.reimage"
+            job_kind = "server.rebuild" if has_root_clone else "server.reimage"
             action_start = ActionStart("rebuild", job_kind, "rebuilding")
             await servers.start_action(
                 db, self._service, call, row, action_start, columns, **job_params
@@ -395,7 +399,7 @@ class ServerActions(Resource):
     async def reset_network(self, call: ApiRequest) -> None:
         """Do nothing, because guest networks never need a reset."""
         async with self._database.read() as db:
-            await get_unlocked_server(db, call)
+            check_action(await get_unlocked_server(db, call), next(iter(call.body)))
         if call.microversion >= (2, 93):
             raise Fault(410, "The action was removed in this API microversion.")
 

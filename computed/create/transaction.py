@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import sqlalchemy as sa
 
-from computed import states
+from computed import bare_metal, states
 from computed.access import authorize
 from computed.contract import ABSENT, STOPPED
 from computed.create import nic_request
@@ -21,6 +21,7 @@ from computed.db.quotas import QUOTA
 from computed.errors import conflict, forbidden, invalid
 from computed.guest import drive_secrets
 from computed.jobs import devices
+from computed.jobs.bare_metal import claim_node
 from computed.jobs.server_job import fault_of
 from computed.scheduler import select_host
 from computed.server_request import ServerRequest
@@ -153,7 +154,9 @@ async def resolve_request(
     )
     if image is not None:
         create_request.check_size(image, flavor, local=disks[0]["hidden"])
-    if disks[0]["hidden"] and not flavor["disk_gb"] and not context.is_allowed(ZERO_DISK_RULE):
+    if bare_metal.is_bare_metal(flavor):
+        bare_metal.check_disks(disks)
+    elif disks[0]["hidden"] and not flavor["disk_gb"] and not context.is_allowed(ZERO_DISK_RULE):
         raise forbidden("Only volume-backed servers are allowed for flavors with zero disk.")
     project_id = context.identity.project_id
     nics = await nic_request.resolve_nics(
@@ -269,7 +272,7 @@ def server_row(
         "key_name": keypair["name"] if keypair else None,
         "key_data": keypair["public_key"] if keypair else None,
         "user_data": request.user_data or None,
-        "config_drive": request.config_drive,
+        "config_drive": request.config_drive or bare_metal.is_bare_metal(resolved.flavor),
         "drive_secrets": None,
         "files": dict(request.files),
         "availability_zone": resolved.zone,
@@ -314,7 +317,9 @@ async def _insert_server(
     """
     await rows.insert(db, servers.TABLE, row)
     disks = [disk | {"id": service.new_id(), "server_id": row["id"]} for disk in resolved.disks]
-    await rows.insert_all(db, servers.DISKS, disks)
+    on_bare_metal = bare_metal.is_bare_metal(row["flavor"])
+    if not (on_bare_metal and disks[0]["hidden"]):  # A node's local disk is not a volume.
+        await rows.insert_all(db, servers.DISKS, disks)
     nics = [nic | {"id": service.new_id(), "server_id": row["id"]} for nic in resolved.nics]
     await rows.insert_all(db, servers.NICS, nics)
     action_id = await servers.record_action_start(
@@ -328,8 +333,8 @@ async def _insert_server(
         failure = selection.summary()
     else:
         changes = {"host": selection.host.name, "availability_zone": selection.host.zone}
-        # In a multi-create, each server claims its devices later, in its own transaction.
-        if resolved.max_count == 1:
+        # In a multi-create, each guest claims its devices later, in its own transaction.
+        if resolved.max_count == 1 or on_bare_metal:
             failure = await _claim_devices(db, service, {**row, **changes})
     if failure:
         changes = {
@@ -346,8 +351,9 @@ async def _insert_server(
         params = JobParameters(action_id=action_id)
         if resolved.host:
             params["host"] = resolved.host
+        deadline_s = bare_metal.DEADLINE_S if on_bare_metal else BUILD_DEADLINE_S
         await servers.add_job(
-            db, service, context, "server.build", row["id"], deadline_s=BUILD_DEADLINE_S, **params
+            db, service, context, "server.build", row["id"], deadline_s=deadline_s, **params
         )
     await servers.update(db, service, row["id"], **changes)
     return {**row, **changes}
@@ -368,6 +374,8 @@ async def _claim_devices(db: Connection, service: Service, row: ServerRow) -> st
     try:
         async with db.begin_nested():
             await devices.claim(db, service, row)
+            if bare_metal.is_bare_metal(row["flavor"]):
+                await claim_node(db, service, row)
     except Conflict as error:
         is_invalid = error.code in {"IpAddressInUse", "PortNotUsableDNS"}
         raise (invalid if is_invalid else conflict)(error.message) from None

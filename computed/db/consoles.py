@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from computed import bare_metal
 from computed.contract import SERIAL, VNC
 from computed.db import servers
 from computed.errors import conflict, invalid, not_found
@@ -40,6 +41,7 @@ async def get_output(service: Service, row: ServerRow) -> str:
         NotFound: The host is unreachable.
         Conflict: The server is not ready.
     """
+    bare_metal.check_action(row, "os-getConsoleOutput")
     host = servers.check_on_host(row)
     try:
         log_bytes = await service.agents.log(host, row["id"])
@@ -67,6 +69,7 @@ async def create_token(
     db: Connection, service: Service, identity: Identity, row: ServerRow, kind: str
 ) -> str:
     """Return a new token for a server's console, or raise Conflict if the server is not active."""
+    bare_metal.check_action(row, "open a console of")
     if row["vm_state"] != "active" or not row["host"]:
         raise conflict("Instance not yet ready")
     token = PREFIX + base64.urlsafe_b64encode(service.env.random_bytes(TOKEN_BYTES)).decode()

@@ -7,6 +7,7 @@ from typing import NamedTuple, Unpack
 
 import sqlalchemy as sa
 
+from computed import bare_metal
 from computed.errors import conflict, not_found, resource_not_found
 from computed.guest import image_properties
 from computed.service import Service
@@ -146,7 +147,11 @@ def power_request_columns(
 
 
 def check_state(row: ServerRow, action: str) -> None:
-    """Raise Conflict if the server's state does not allow the action."""
+    """Raise Conflict if the server's state does not allow the action.
+
+    Raise Refused if the server is on bare metal, and the action is not supported there.
+    """
+    bare_metal.check_action(row, action)
     check_action(action, row["vm_state"], row["task_state"], row["id"])
 
 
@@ -309,6 +314,8 @@ async def start_action(
     deadline_s = action.deadline_s + max(
         0, image_properties.shutdown_timeout_s(row) - image_properties.SHUTDOWN_TIMEOUT_S
     )
+    if bare_metal.is_bare_metal(row["flavor"]):
+        deadline_s = max(deadline_s, bare_metal.DEADLINE_S)
     await add_job(
         db, service, context, action.job_kind, row["id"], deadline_s=deadline_s, **parameters
     )

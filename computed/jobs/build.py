@@ -7,9 +7,10 @@ continues on another host. A failed build records a fault and releases its resou
 from __future__ import annotations
 
 from computed import states
+from computed.bare_metal import is_bare_metal
 from computed.contract import RUNNING, STOPPED
 from computed.db import claims, hosts, servers
-from computed.jobs import devices
+from computed.jobs import bare_metal, devices
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, fault_of, finish_action, is_on
 from computed.scheduler import select_host
 from computed.service import Service
@@ -55,6 +56,9 @@ async def start_on_host(job: ServerJob) -> None:
         Refused: The host has stopped reporting (code "Silent"), or a device cannot be created.
     """
     row = await job.server()
+    if is_bare_metal(row["flavor"]):
+        await bare_metal.deploy(job)
+        return
     host = servers.host_of(row)
     if not row["present"]:
         for disk in await job.disks():  # After rescheduling, this fences the previous host.
@@ -87,7 +91,7 @@ async def reschedule_if_host_is_down(job: ServerJob) -> bool:
     async with job.transaction() as db:
         row = await servers.get(db, job.server_id)
         host = await hosts.get_by_name(db, servers.host_of(row))
-        if host is not None and hosts.is_alive(service, host):
+        if is_bare_metal(row["flavor"]) or (host is not None and hosts.is_alive(service, host)):
             return False
         request_spec = await select_host.build_request_spec(db, row)
         # This replaces the claim on the old host only if there is a new host.
@@ -139,12 +143,20 @@ async def on_failure(service: Service, db: Connection, job_row: JobRow, reason: 
     await servers.add_followup_job(db, service, job_row, "server.scrub")
 
 
+async def _remove_from_host(job: ServerJob) -> ServerRow:
+    row = await job.server()
+    if not (row["host"] and is_bare_metal(row["flavor"])):
+        return await job.wait_until_absent()
+    await bare_metal.undeploy(job)
+    return row
+
+
 async def clean_up_failed_build(service: Service, job_row: JobRow) -> Finish:
     """Release the volumes, ports and host claims of a server whose build failed."""
     job = ServerJob(service, job_row)
     row = await job.server()
     if not servers.is_built(row):
-        await job.wait_until_absent()
+        await _remove_from_host(job)
         await devices.close_disks(job)
 
     async def finish(db: Connection) -> None:
@@ -160,7 +172,7 @@ async def clean_up_failed_build(service: Service, job_row: JobRow) -> Finish:
 async def delete(service: Service, job_row: JobRow) -> Finish:
     """Remove a server from its host and release all its resources."""
     job = ServerJob(service, job_row)
-    row = await job.wait_until_absent()
+    row = await _remove_from_host(job)
     await devices.close_disks(job)
 
     async def finish(db: Connection) -> None:

@@ -18,6 +18,7 @@ import sqlalchemy as sa
 from blockd.db.attachments import Export
 from blockd.operations.filesystems import Filesystem
 from blockd.volume_api import Volume, VolumeRequest
+from computed.bare_metal import is_bare_metal
 from computed.create import local_disks
 from computed.create import request as create_request
 from computed.db import hosts, servers
@@ -418,7 +419,9 @@ def binding_of(server: ServerRow) -> Binding:
     hostname = server["hostname"].lower()
     # Older releases accepted host names that are not valid DNS names.
     valid = all(re.fullmatch(DNS_LABEL, label) for label in hostname.split("."))
-    return Binding(server["id"], owner, server["host"] or "", hostname if valid else "")
+    # The bare-metal service binds the ports of a node.
+    host = "" if is_bare_metal(server["flavor"]) else server["host"] or ""
+    return Binding(server["id"], owner, host, hostname if valid else "")
 
 
 async def rename_ports(
@@ -526,6 +529,7 @@ async def release_nic(db: Connection, service: Service, server: ServerRow, nic: 
             and bound_to_host
             and nic["port_id"] not in server["observed"]["interfaces"]
         )
+        is_unplugged |= is_bare_metal(server["flavor"])  # The node has been powered off.
         release = (
             service.networks.delete_port if nic["owns_port"] else service.networks.release_port
         )

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from computed import states
+from computed.bare_metal import is_bare_metal
 from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.db import servers
+from computed.jobs import bare_metal
 from computed.jobs.move import bring_up_on_host
 from computed.jobs.server_job import (
     Finish,
@@ -29,8 +31,6 @@ async def wait_for_power_state(service: Service, job_row: JobRow) -> Finish:
     job = ServerJob(service, job_row)
     goal, number = job.parameters["power"], job.parameters["number"]
     row = await job.server()
-    if goal == RUNNING and not await has_all_devices(job, row):
-        await bring_up_on_host(job, servers.host_of(row), power_on=True)
 
     def reached(row: ServerRow) -> bool:
         if goal == STOPPED:
@@ -39,7 +39,12 @@ async def wait_for_power_state(service: Service, job_row: JobRow) -> Finish:
             return is_on(row, number)
         return bool(row["observed_power"] == goal)
 
-    await job.wait_until(reached)
+    if is_bare_metal(row["flavor"]):
+        await bare_metal.set_power(job, *bare_metal.POWER_TARGETS[job.parameters["task"] or ""])
+    else:
+        if goal == RUNNING and not await has_all_devices(job, row):
+            await bring_up_on_host(job, servers.host_of(row), power_on=True)
+        await job.wait_until(reached)
     vm_state = VM_STATE_BY_POWER.get(goal, states.STOPPED)
 
     async def finish(db: Connection) -> None:

@@ -1,6 +1,7 @@
 """Job that rebuilds a volume-backed server by reimaging its root volume in place.
 
-Before microversion 2.93 the volume keeps its contents, and only the guest is recreated.
+Before microversion 2.93 the volume keeps its contents, and only the guest is recreated. The job
+also rebuilds every bare-metal server, by deploying its node again.
 """
 
 from __future__ import annotations
@@ -8,8 +9,9 @@ from __future__ import annotations
 from functools import partial
 
 from computed import states
+from computed.bare_metal import is_bare_metal
 from computed.db import servers
-from computed.jobs import devices, move
+from computed.jobs import bare_metal, devices, move
 from computed.jobs.rescue_rebuild import lacks_disk
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, finish_action
 from computed.service import Service
@@ -26,7 +28,11 @@ async def rebuild(service: Service, job_row: JobRow) -> Finish:
     """Stop the guest, detach and reimage its root volume, then restore its state."""
     job = ServerJob(service, job_row)
     row = await job.server()
-    await job.power_off()
+    on_bare_metal = is_bare_metal(row["flavor"])
+    if not on_bare_metal:
+        await job.power_off()
+    elif job.parameters["image_id"] and "deploy" not in job.parameters.get("steps", []):
+        await bare_metal.set_power(job, "power off")
     if job.parameters["image_id"] and row["progress"] < REIMAGED_PROGRESS:
         await job.update(task_state="rebuild_block_device_mapping")
         await _reimage_root_volume(job, job.parameters["image_id"])
@@ -39,9 +45,13 @@ async def rebuild(service: Service, job_row: JobRow) -> Finish:
                 task_state="rebuild_spawning",
                 progress=REIMAGED_PROGRESS,
             )
-    await move.bring_up_on_host(
-        job, servers.host_of(row), power_on=job.parameters["was"] != states.STOPPED
-    )
+    power_on = job.parameters["was"] != states.STOPPED
+    if on_bare_metal:
+        await bare_metal.deploy(job)
+        if not power_on:
+            await bare_metal.set_power(job, "soft power off")
+    else:
+        await move.bring_up_on_host(job, servers.host_of(row), power_on=power_on)
     vm_state = states.STOPPED if job.parameters["was"] == states.STOPPED else states.ACTIVE
 
     async def finish(db: Connection) -> None:

@@ -117,13 +117,19 @@ def is_in_zone(host: HostView, spec: RequestSpec) -> str:
     return ""
 
 
+def custom_classes(spec: RequestSpec) -> list[str]:
+    """Return the custom resource classes that a server requests."""
+    return [name for name in spec.resources if name.startswith("CUSTOM_")]
+
+
 def has_capacity(host: HostView, spec: RequestSpec) -> str:
-    """Reject a host with too few free vCPUs or too little free memory.
+    """Reject a host with too few free vCPUs, memory or units of a custom resource class.
 
     Disk space is not checked, because disks are in shared storage.
     """
     shortages: list[str] = []
-    for name, unit in UNITS.items():
+    for name in (*UNITS, *custom_classes(spec)):
+        unit = UNITS.get(name, name)
         requested = spec.resources.get(name, 0)
         inventory = host.inventories.get(name, EMPTY_INVENTORY)
         if requested > inventory.max_unit:

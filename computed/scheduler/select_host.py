@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
+from computed.bare_metal import is_bare_metal
 from computed.db import claims, hosts, live_migrations, servers
 from computed.scheduler import filters
-from computed.scheduler.filters import RequestSpec, SchedulingResult
-from computed.service import Service
+from computed.scheduler.filters import HostView, Inventory, RequestSpec, SchedulingResult
+from computed.service import DEFAULT_ZONE, Service
 from computed.tables import host as host_tables
+from computed.tables import provider as provider_tables
 from computed.tables import server as tables
 from computed.tables.server import SchedulingResultRow, ServerRow
 from core.sql import rows
@@ -77,11 +79,50 @@ async def _with_group(db: Connection, server: ServerRow, spec: RequestSpec) -> R
     )
 
 
+async def _choose(db: Connection, views: list[HostView], spec: RequestSpec) -> SchedulingResult:
+    """Choose among hosts or nodes, after adding their inventories of custom resource classes."""
+    if classes := filters.custom_classes(spec):
+        custom: dict[str, dict[str, Inventory]] = {}
+        for row in await rows.filter_in(db, provider_tables.inventory, "resource_class", classes):
+            custom.setdefault(row["provider_id"], {})[row["resource_class"]] = Inventory(
+                row["total"], row["used"], row["reserved"], row["allocation_ratio"], row["max_unit"]
+            )
+        views = [
+            view._replace(inventories={**view.inventories, **custom.get(view.id, {})})
+            for view in views
+        ]
+    return filters.choose_host(views, spec)
+
+
+async def _choose_node(
+    db: Connection, service: Service, project_id: str, spec: RequestSpec
+) -> SchedulingResult:
+    resource_class = filters.custom_classes(spec)[0]
+    if extra_classes := sorted(spec.resources.keys() - {resource_class}):
+        reason = f"the flavor must set resources:{extra_classes[0]}=0"
+    elif not service.bare_metal:
+        reason = "the service is disabled"
+    elif nodes := await service.bare_metal[0].candidates(db, project_id, resource_class):
+        views = [
+            HostView(
+                node.id, node.id, DEFAULT_ZONE, True, not node.obstacle, {}, node.traits
+            )._replace(hypervisor_type="ironic", disabled_reason=node.obstacle)
+            for node in nodes
+        ]
+        return await _choose(db, views, spec)
+    else:
+        reason = f"no node has the resource class {resource_class}"
+    return SchedulingResult(None, (("bare metal", "room", reason),))
+
+
 async def select_and_claim(
     db: Connection, service: Service, server: ServerRow, spec: RequestSpec
 ) -> SchedulingResult:
     """Select a host, claim the server's resources on it and store the result."""
-    result = filters.choose_host(await hosts.load_host_views(db, service, spec), spec)
+    if is_bare_metal(server["flavor"]):
+        result = await _choose_node(db, service, server["project_id"], spec)
+    else:
+        result = await _choose(db, await hosts.load_host_views(db, service, spec), spec)
     await record_result(db, service, server["id"], result)
     if result.host is not None:
         owner: claims.Owner = {"project_id": server["project_id"], "user_id": server["user_id"]}

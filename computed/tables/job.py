@@ -47,6 +47,7 @@ class JobParameters(TypedDict, total=False):
     flavor: EmbeddedFlavor  # resize
     host: str  # resize, revert, evacuate: the target host. build: the requested host, if any.
     migration_id: str  # resize, revert, evacuate, live_migrate
+    steps: list[str]  # On bare metal: the operations that the job has started on the node.
     power_on: bool  # revert, evacuate. resize: also confirm the resize.
 
 
