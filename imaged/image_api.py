@@ -32,6 +32,7 @@ from imaged.locations import Location
 from imaged.patch import Change
 from imaged.service import Service
 from imaged.tables.image import ImageRow
+from volume.contract import Disk
 
 __all__ = ["Image", "ImageAPI", "Location"]
 
@@ -183,6 +184,22 @@ class ImageAPI:
         row = await images.get(db, image_id)
         if row is not None and row["status"] not in states.READABLE:
             await self.delete(db, image_id)
+
+    async def open_data(self, image_id: str) -> Disk:
+        """Open an image's data read-only, without checking access. The caller must close it.
+
+        A disk image is opened in raw format, and a kernel or ramdisk as it was uploaded. The size
+        of the result is rounded up to whole blocks. The errors are those of `location`.
+        """
+        async with self._service.database.read() as db:
+            row = await images.get(db, image_id)
+        if row and row["status"] == states.ACTIVE and row["disk_format"] in {"aki", "ari"}:
+            location = Location(row["volume_id"], row["volume_id"])
+        else:
+            location = await self.location(image_id)
+        return await self._service.volumes.view(
+            location.volume_id, snapshot_id=location.snapshot_id
+        )
 
     async def location(self, image_id: str) -> Location:
         """Return the snapshot that holds an image's data in raw format (its boot form).

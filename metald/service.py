@@ -44,6 +44,7 @@ class Service(BaseService):
     volumes: VolumeAPI = field(default=None, kw_only=True)  # type: ignore[assignment]
     cluster_key: bytes = field(default=b"", kw_only=True, repr=False)  # Derives export keys.
     hooks: Hooks = field(default_factory=Hooks, kw_only=True)
+    ipxe_iso_url: str = field(default="", kw_only=True)
 
     def seal(self, node_id: str, secret: str) -> str:
         """Encrypt a secret and bind it to a node."""

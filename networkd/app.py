@@ -27,7 +27,6 @@ from networkd.api.topology import Topology
 from networkd.balancer_api import BalancerPortAPI
 from networkd.fault import error_response
 from networkd.hostsync.agent_scheduler import HOSTS
-from networkd.machine_api import MachinePortAPI
 from networkd.migrations import SCHEMA
 from networkd.port_api import PortAPI
 from networkd.rules import POLICY
@@ -67,7 +66,6 @@ async def open_service(context: ServiceContext) -> Service:
     service = context.create(Service, POLICY, callbacks=context.callbacks)
     context.provide(PortAPI, PortAPI(service))
     context.provide(BalancerPortAPI, BalancerPortAPI(service))
-    context.provide(MachinePortAPI, MachinePortAPI(service))
     return service
 
 

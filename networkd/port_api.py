@@ -29,6 +29,7 @@ from networkd.hostsync import sent_state
 from networkd.hostsync.desired_state import subnet_of
 from networkd.hostsync.invalidation import changing, notify_hosts
 from networkd.ipam import quarantine
+from networkd.machine_api import MachinePortAPI
 from networkd.port_migration import PortMigration
 from networkd.service import Service
 from networkd.states import PortEvent
@@ -88,6 +89,7 @@ class PortAPI:
         self._service = service
         self._ports = Ports(service)
         self.migration = PortMigration(service)
+        self.machines = MachinePortAPI(service)
 
     async def networks(
         self, db: Connection, context: RequestContext, ids: Sequence[str] = ()

@@ -1,0 +1,1 @@
+"""The boot server: iPXE scripts, the ramdisk, its tasks and its downloads."""
