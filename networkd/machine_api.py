@@ -77,10 +77,13 @@ class MachinePortAPI:
             Refused: The network has no IPv4 subnet with DHCP, or no host can serve it.
         """
         subnets = await ports.get_subnets(db, network["id"])
-        if not any(subnet["enable_dhcp"] and subnet["ip_version"] == 4 for subnet in subnets):
+        served = [net["id"] for net in subnets if net["enable_dhcp"] and net["ip_version"] == 4]
+        if not served:
             raise Refused("NoDhcp", f"Network {network['id']} has no IPv4 subnet with DHCP.")
         with faults_as_errors():
-            request = ports.PortRequest(network["id"], OWNER, node_id)
+            request = ports.PortRequest(
+                network["id"], OWNER, node_id, "", [{"subnet_id": served[0]}]
+            )
             row, _ = await ports.create(db, self._service, request)
         await self.bind(db, row["id"], node_id, mac)
         return row["id"]
@@ -113,7 +116,7 @@ class MachinePortAPI:
         The machine's MAC is then free for another port on the network.
         """
         row = await self.get(db, port_id)
-        if row is None or row["vnic_type"] != BARE_METAL:
+        if row is None or row["vnic_type"] != BARE_METAL or not row["host"]:
             return
         changes: Partial[PortValues] = {HOST_ID: ""}
         if row["device_owner"] == OWNER:

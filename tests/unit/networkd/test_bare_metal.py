@@ -1,0 +1,123 @@
+"""Bare-metal ports, their dnsmasq configuration and the boot relay."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import socket
+from typing import Any
+
+import pytest
+
+from core.errors import Refused
+from core.http.client import Reply
+from core.rpc.service_client import ServiceLink
+from networkd.agent import boot_relay
+from networkd.contract import tap_name
+from networkd.plan.host_config import HostConfig
+from networkd.plan.metadata_ports import MetadataPorts
+from networkd.plan.state import plan
+from tests.support.network_harness import NetworkHarness
+from tests.support.network_ports import in_transaction
+
+MAC = "52:54:00:77:00:01"
+FLAT: dict[str, Any] = {"provider:network_type": "flat", "provider:physical_network": "metal"}
+
+
+def _flat_network(site: NetworkHarness) -> Any:
+    site.host("node1")
+    network = site.make("network", who="admin", name="metal", shared=True, **FLAT)
+    site.make("subnet", who="admin", network_id=network["id"], cidr="10.77.0.0/24", ip_version=4)
+    return in_transaction(site, lambda api, db, _: api.machines.flat_network(db, "metal"))
+
+
+def test_a_machine_gets_dhcp_and_boot_options_but_no_tap(site: NetworkHarness) -> None:
+    network = _flat_network(site)
+    port_id = in_transaction(site, lambda api, db, _: api.machines.create(db, network, "n", MAC))
+    state = site.state("node1")
+    planned = plan(state, HostConfig("rs-12345678"))
+    assert not planned.faults
+    assert tap_name(port_id) not in planned.spaces["rs-12345678"].links
+    assert port_id in planned.ports
+    service, (listener,) = planned.services[network["id"]], planned.listeners.values()
+    assert MAC in service.files["hosts"]
+    (address,) = listener.boot_addresses
+    config = "\n".join(service.config)
+    assert f"tag:ipxe,http://{address}/boot.ipxe" in config
+    assert f"tag:!ipxe,tag:arch0,undionly.kpxe,,{address}" in config
+    index, machine = MetadataPorts(state), site.show("port", port_id)["fixed_ips"][0]["ip_address"]
+    assert index.machines == {(network["id"], machine): port_id}
+    assert index.owner(network["id"], machine) is None
+    in_transaction(site, lambda api, db, _: api.machines.delete(db, port_id))
+    assert not site.list("port", who="admin")
+
+
+def test_a_vif_has_the_mac_of_the_machine_only_while_bound(site: NetworkHarness) -> None:
+    vif = site.make("port", network_id=_flat_network(site)["id"])["id"]
+    in_transaction(site, lambda api, db, me: api.machines.authorize(db, me, vif))
+    for _ in range(2):
+        in_transaction(site, lambda api, db, _: api.machines.bind(db, vif, "n", MAC))
+    bound = site.show("port", vif)
+    assert (bound["mac_address"], bound["binding:vnic_type"]) == (MAC, "baremetal")
+    assert site.update("port", vif, **{"binding:vnic_type": "normal"}).status == 409
+    in_transaction(site, lambda api, db, _: api.machines.unbind(db, vif))
+    unbound = site.show("port", vif)
+    assert unbound["mac_address"] != MAC
+    assert (unbound["device_id"], unbound["fixed_ips"]) == ("", bound["fixed_ips"])
+
+
+def test_a_vif_must_be_on_a_flat_network(site: NetworkHarness) -> None:
+    vif = site.make("port", network_id=site.network()[0]["id"])["id"]
+    with pytest.raises(Refused, match="flat provider networks"):
+        in_transaction(site, lambda api, db, me: api.machines.authorize(db, me, vif))
+
+
+class StubApi(ServiceLink):
+    """A boot server with one image, and the address of a block daemon."""
+
+    IMAGE = bytes(range(256)) * 20_000
+
+    def __init__(self, nbd_port: int) -> None:
+        self.nbd_port = nbd_port
+        self.calls: list[tuple[str, str]] = []
+
+    async def call(self, method: str, path: str, body: Any = None, **options: Any) -> Reply:
+        if path.endswith("/nbd"):
+            return Reply(200, {}, json.dumps(["127.0.0.1", self.nbd_port]).encode())
+        self.calls.append((path, options["headers"]["X-Boot-Token"]))
+        first, last = map(int, options["headers"]["Range"].removeprefix("bytes=").split("-"))
+        headers = {"content-range": f"bytes {first}-{last}/{len(self.IMAGE)}"}
+        return Reply(206, headers, self.IMAGE[first : last + 1])
+
+
+async def _exchange(listener: socket.socket, data: bytes, source: str = "127.0.0.1") -> bytes:
+    reader, writer = await asyncio.open_connection(*listener.getsockname(), local_addr=(source, 0))
+    with contextlib.closing(writer), contextlib.suppress(ConnectionResetError):
+        writer.write(data)
+        return await reader.read()
+    return b""
+
+
+def test_the_relay_streams_ranges_and_nbd_for_known_addresses_only() -> None:
+    async def daemon(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write((await reader.readexactly(3)).upper())
+        writer.close()
+
+    def get(path: str) -> bytes:
+        return f"GET {path} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n".encode()
+
+    async def scenario() -> None:
+        http, nbd = (socket.create_server(("127.0.0.1", 0)) for _ in range(2))
+        async with await asyncio.start_server(daemon, "127.0.0.1", 0) as server:
+            api = StubApi(server.sockets[0].getsockname()[1])
+            async with boot_relay.BootRelay(api).serve(http, nbd, {"127.0.0.1": "p"}.get):
+                assert (await _exchange(http, get("/secret/image"))).endswith(api.IMAGE)
+                for path in ("/secret/nbd", "/../../identity", "/a/b/c"):
+                    assert b" 404 " in await _exchange(http, get(path))
+                assert b" 404 " in await _exchange(http, get("/boot.ipxe"), "127.0.0.2")
+                assert api.calls == [("/baremetal-boot/ports/p/image", "secret")] * 3
+                assert await _exchange(nbd, b"nbd") == b"NBD"
+                assert await _exchange(nbd, b"nbd", "127.0.0.2") == b""
+
+    asyncio.run(asyncio.wait_for(scenario(), 30))
