@@ -9,8 +9,10 @@ caller's client.
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -22,16 +24,18 @@ from core.errors import Conflict, Refused
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from imaged import access, limits, locations, quota, states
+from imaged import access, job_queue, limits, locations, quota, states
 from imaged.attributes import UUID
-from imaged.content import Hasher
-from imaged.db import images, registry
+from imaged.content import HASH_ALGORITHM, Hasher, ImageStore
+from imaged.db import images, registry, tasks
 from imaged.db.images import VisibleImage
+from imaged.ingest.importer import WEB
 from imaged.ingest.upload import digest_columns
 from imaged.locations import Location
 from imaged.patch import Change
-from imaged.service import Service
+from imaged.service import STORE, Service
 from imaged.tables.image import ImageRow
+from imaged.tables.task import TaskInput
 from volume.contract import Disk
 
 __all__ = ["Image", "ImageAPI", "Location"]
@@ -135,6 +139,46 @@ class ImageAPI:
             row = await images.require(db, image_id)
             owner_identity = on_behalf(row["owner"] or PROJECT_ID, USER_ID)
             await locations.start_clone(db, self._service, row, location, identity=owner_identity)
+
+    async def start_download(
+        self, db: Connection, context: RequestContext, image_id: str, url: str
+    ) -> None:
+        """Start a `web-download` import into an image that `create` has just returned.
+
+        The operator's download filter and the format screening apply, as for a client's import.
+        """
+        service, row = self._service, await images.require(db, image_id)
+        request: TaskInput = {"image_id": image_id, "backend": [STORE]}
+        request["import_req"] = {"method": {"name": WEB, "uri": url}}
+        task = tasks.new_row(
+            service, tasks.IMAGE_IMPORT, request, context.identity, context.request_id
+        )
+        await rows.insert(db, tasks.TABLE, {**task, "image_id": image_id})
+        await images.update(db, row, service.now_us(), task_id=task["id"])
+        await job_queue.add(
+            db, service, job_queue.IMPORT, image_id, row["owner"], task_id=task["id"]
+        )
+
+    async def is_imported(self, db: Connection, image_id: str) -> bool:
+        """Return True if an image's import has succeeded, or raise Refused if it has failed."""
+        with faults_as_errors():
+            row = await images.require(db, image_id)
+        if row["status"] != states.ACTIVE and row["task_id"] is None:
+            reasons = [task["message"] for task in await tasks.list_for_image(db, image_id)]
+            raise Refused("ImportFailed", f"The image import failed: {' '.join(reasons[:1])}")
+        return row["status"] == states.ACTIVE
+
+    async def digest(self, image_id: str, algorithm: str) -> str:
+        """Return the hex digest of an active image's data. Call this outside any transaction."""
+        with faults_as_errors():
+            async with self._service.database.read() as db:
+                row = await images.require(db, image_id)
+        if stored := {"md5": row["checksum"], HASH_ALGORITHM: row["os_hash_value"]}.get(algorithm):
+            return stored
+        hasher = hashlib.new(algorithm)
+        async for chunk in ImageStore(self._service).read(row["volume_id"], 0, row["size"] or 0):
+            await self._service.env.offload(partial(hasher.update, chunk))
+        return hasher.hexdigest()
 
     async def fill_empty(self, db: Connection, image_id: str) -> None:
         """Activate a queued image that has no data and is defined by its properties.

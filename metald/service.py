@@ -14,7 +14,6 @@ from metald.tables import NodeRow
 from networkd.port_api import PortAPI
 
 NodeObserver = Callable[[Connection, NodeRow], Awaitable[None]]
-NodeAction = Callable[[NodeRow], Awaitable[None]]
 
 
 @dataclass
@@ -24,14 +23,10 @@ class Hooks:
     Attributes:
         node_changed: Called in the transaction of each change to a node, with the new row.
         node_deleted: Called in the transaction that deletes a node, before the deletion.
-        attach_volumes: Called by a job before a diskless node starts. It must be idempotent.
-        detach_volumes: Called by a job after the power-off of an undeployed diskless node.
     """
 
     node_changed: list[NodeObserver] = field(default_factory=list)
     node_deleted: list[NodeObserver] = field(default_factory=list)
-    attach_volumes: NodeAction | None = None
-    detach_volumes: NodeAction | None = None
 
 
 @dataclass(frozen=True)

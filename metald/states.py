@@ -72,12 +72,12 @@ ALIASES = {"deploy": "active", "undeploy": "deleted"}
 VERBS = frozenset(verb for verb, _ in TRANSITIONS)
 
 PHASES = {
-    VERIFYING: Phase("verify", ENROLL, 120),
+    VERIFYING: Phase("verify", ENROLL, 180),
     INSPECTING: Phase("inspect", INSPECT_FAILED, 600, INSPECT_WAIT, 1800),
     CLEANING: Phase("clean", CLEAN_FAILED, 600, CLEAN_WAIT, 1800),
     DEPLOYING: Phase("deploy", DEPLOY_FAILED, 3600, DEPLOY_WAIT, 1800),
     DELETING: Phase("tear down", ERROR, 600),
-    ADOPTING: Phase("adopt", ADOPT_FAILED, 120),
+    ADOPTING: Phase("adopt", ADOPT_FAILED, 180),
 }
 # The state in which each wait state resumes.
 WAITS = {phase.wait: state for state, phase in PHASES.items() if phase.wait}

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from core.errors import NotFound, Unavailable
@@ -26,8 +27,15 @@ class CommandResult(NamedTuple):
     errors: str
 
 
-async def run(*command: str, data: bytes = b"", timeout_s: float = TIMEOUT_S) -> CommandResult:
+async def run(
+    *command: str,
+    data: bytes = b"",
+    timeout_s: float = TIMEOUT_S,
+    environment: Mapping[str, str] | None = None,
+) -> CommandResult:
     """Run a command with `data` on standard input and wait for it to exit.
+
+    `environment` adds variables to a minimal environment.
 
     Raises:
         NotFound: The command is not installed (code "NoTool").
@@ -39,7 +47,7 @@ async def run(*command: str, data: bytes = b"", timeout_s: float = TIMEOUT_S) ->
             stdin=asyncio.subprocess.PIPE if data else asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
-            env={"PATH": PATH, "LC_ALL": "C", "HOME": "/"},
+            env={"PATH": PATH, "LC_ALL": "C", "HOME": "/", **(environment or {})},
             start_new_session=True,
         )
     except FileNotFoundError:
