@@ -10,7 +10,7 @@ from core.api.context import RequestContext
 from core.errors import Conflict, Refused
 from core.sql import rows
 from core.sql.database import Connection
-from metald import tables
+from metald import diskless, states, tables
 from metald.service import Service
 from metald.tables import NodeRow, PortRow
 
@@ -65,6 +65,8 @@ async def attach_tenant_networks(db: Connection, service: Service, node: NodeRow
     """Replace a node's provisioning ports with its VIFs. A node without a VIF retains them."""
     cards = await _cards(db, node)
     if not any(card["vif_id"] for card in cards):
+        if await diskless.is_diskless(db, node["id"]):
+            await attach_boot_network(db, service, node)
         return
     for card in cards:
         await _delete_boot_port(db, service, card)
@@ -119,7 +121,7 @@ async def attach_vif(
         raise Refused("NoFreePhysicalPorts", text)
     card = max(free, key=lambda card: (card["physical_network"] is not None, card["pxe_enabled"]))
     await rows.update(db, tables.port, card["id"], {"vif_id": vif_id})
-    if is_managed and node["provision_state"] == "active":
+    if is_managed and node["provision_state"] == states.ACTIVE:
         await _delete_boot_port(db, service, card)
         await service.networks.machines.bind(db, vif_id, node["id"], card["address"])
 
