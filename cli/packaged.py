@@ -22,8 +22,9 @@ USER = "ringstack"
 HOME = "/var/cache/ringstack-service"
 NOTIFY_SOCKET = "NOTIFY_SOCKET"  # The variable that systemd sets for the service; see sd_notify(3).
 SYSTEMCTL_VERBS = {"up": "start", "down": "stop"}
-# `volume attach` and `volume detach` manage block devices. `image build` installs packages.
-ROOT_COMMANDS = frozenset({"attach", "detach", "build"})
+# `volume attach` and `volume detach` manage block devices. `image build` and
+# `baremetal ramdisk` install packages.
+ROOT_COMMANDS = frozenset({"attach", "detach", "build", "ramdisk"})
 
 
 def is_running_from_package() -> bool:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import click
 
+from cli.baremetal.ramdisk import ramdisk
+
 
 @click.group()
 def baremetal() -> None:
@@ -11,3 +13,6 @@ def baremetal() -> None:
 
     Use `openstack baremetal` to manage nodes.
     """
+
+
+baremetal.add_command(ramdisk)

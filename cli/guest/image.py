@@ -103,13 +103,13 @@ def ensure_image() -> Path:
     return image_path
 
 
-def kernel_package(cache: Path) -> Path:
-    """Return the path of Debian's newest cloud kernel package, downloading it once.
+def kernel_package(cache: Path, metapackage: str = "linux-image-cloud-amd64") -> Path:
+    """Return the path of a metapackage's newest kernel package, downloading it once.
 
     Raises:
         Refused: The package lists are empty or apt failed.
     """
-    depends = run("apt-cache", "depends", "linux-image-cloud-amd64")
+    depends = run("apt-cache", "depends", metapackage)
     names = [line.split()[1] for line in depends.splitlines() if "Depends:" in line]
     if not names:
         raise Refused("NoKernel", "Debian's package lists are empty: apt-get update")
