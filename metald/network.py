@@ -107,9 +107,14 @@ async def attach_vif(
     if other := await rows.first_by(db, tables.port, vif_id=vif_id):
         text = f"Unable to attach VIF because VIF {vif_id} is already attached to Ironic port"
         raise Conflict("VifAlreadyAttached", f"{text} {other['id']}")
-    physical = None
-    if is_managed := node["interfaces"].get("network") != "noop":
-        physical = (await service.networks.machines.authorize(db, context, vif_id))["physical"]
+    physical, is_managed = None, node["interfaces"].get("network") != "noop"
+    # The interface `noop` accepts any ID, but an operator may later change the interface.
+    if is_managed or await service.networks.machines.get(db, vif_id):
+        network = await service.networks.machines.authorize(db, context, vif_id)
+        physical = network["physical"]
+        if is_managed and network["kind"] != "flat":
+            text = f"Unable to attach VIF {vif_id}: bare-metal nodes need a flat provider network."
+            raise Refused("NoFlatNetwork", text)
     free = [
         card
         for card in await _cards(db, node)

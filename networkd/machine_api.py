@@ -59,7 +59,7 @@ class MachinePortAPI:
         Raises:
             NotFound: The caller cannot see the port.
             Conflict: The port is bound, or belongs to the Networking service.
-            Refused: The caller may not update the port, or its network is not flat.
+            Refused: The caller may not update the port.
         """
         caller = context.with_policy(self._service.policy)
         with faults_as_errors():
@@ -67,7 +67,7 @@ class MachinePortAPI:
             self._ports.authorize_update(caller, target_of(view), {"device_id": row["device_id"]})
         if row["host"] or row["device_owner"].startswith(("network:", "Octavia")):
             raise Conflict("PortInUse", f"Port {port_id} is still in use.")
-        return await self.flat_network(db, row["network_id"])
+        return await networks.get(db, row["network_id"])
 
     async def create(self, db: Connection, network: NetworkRow, node_id: str, mac: str) -> str:
         """Create and bind a port that belongs to no project, and return its ID.

@@ -21,7 +21,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, forbidden
 from core.api.route import PUBLIC, Route
 from core.auth.policy import PolicyFile, Rule
-from core.errors import Conflict, NotFound
+from core.errors import Conflict, NotFound, Refused
 from core.installation import Config, api_url
 from core.service.definition import ApiDefinition
 from core.sql import rows

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from core.errors import Refused
+from core.errors import NotFound
 from core.http.client import Reply
 from core.rpc.service_client import ServiceLink
 from networkd.agent import boot_relay
@@ -67,10 +67,10 @@ def test_a_vif_has_the_mac_of_the_machine_only_while_bound(site: NetworkHarness)
     assert (unbound["device_id"], unbound["fixed_ips"]) == ("", bound["fixed_ips"])
 
 
-def test_a_vif_must_be_on_a_flat_network(site: NetworkHarness) -> None:
+def test_the_port_of_another_project_cannot_become_a_vif(site: NetworkHarness) -> None:
     vif = site.make("port", network_id=site.network()[0]["id"])["id"]
-    with pytest.raises(Refused, match="flat provider networks"):
-        in_transaction(site, lambda api, db, me: api.machines.authorize(db, me, vif))
+    with pytest.raises(NotFound):
+        in_transaction(site, lambda api, db, me: api.machines.authorize(db, me, vif), "other")
 
 
 class StubApi(ServiceLink):
