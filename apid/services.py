@@ -110,6 +110,13 @@ SERVICES = (
         follows=True,
     ),
     ServiceEntry(
+        "baremetal",
+        "metald",
+        requires=("compute-api",),
+        version_table="baremetal_version",
+        follows=True,
+    ),
+    ServiceEntry(
         "orchestration", "stackd", requires=("compute-api",), version_table="stack_version"
     ),
     ServiceEntry(

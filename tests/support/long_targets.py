@@ -200,6 +200,7 @@ TARGETS = {
         "api/test_orchestration.py api/test_stack_programs.py api/test_stack_queues.py",
     ),
     "balancers": Target("Octavia's API suite and its client", "api/test_octavia.py"),
+    "ironic": Target("Ironic's API suite, its client and the SDK", "api/test_ironic.py"),
     "trove-postgresql": Target(
         "Trove's Tempest plugin with PostgreSQL", "api/test_trove.py::*[postgresql]"
     ),

@@ -1,0 +1,1 @@
+"""The Bare Metal API: the routes and handlers of Ironic's API v1."""
