@@ -64,6 +64,7 @@ SECTIONS = {
     "/limits": "guides/console.md#users-quotas-and-usage",
     "/ring": "operations/rebalance.md",
     "/nodes": "operations/nodes.md",
+    "/machine": "guides/console.md#bare-metal",
     "/activity": "operations/logs.md#the-audit-log",
     "/cloud-backups": "operations/backup.md",
     "/request": "guides/console.md#administration",

@@ -9,7 +9,7 @@ from core.errors import NotFound
 from core.http.message import Response
 from dashboard import overview
 from dashboard.pages import documentation, search
-from dashboard.pages.admin import activity, cloud_backups, nodes, requests, ring, why
+from dashboard.pages.admin import activity, bare_metal, cloud_backups, nodes, requests, ring, why
 from dashboard.pages.balancer import balancers, certificates, listeners, pools
 from dashboard.pages.compute import (
     flavors,
@@ -80,6 +80,13 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("POST", "/ring/device/{device}/{action}"): ring.change_device,
     ("POST", "/ring/{action}"): ring.ring_action,
     ("GET", "/nodes"): nodes.nodes,
+    ("GET", "/machines"): bare_metal.nodes,
+    ("POST", "/machines"): bare_metal.enrol,
+    ("GET", "/machines/new"): bare_metal.new_node,
+    ("GET", "/machine/{machine}"): bare_metal.node,
+    ("GET", "/machine/{machine}/history"): bare_metal.history,
+    ("GET", "/machine/{machine}/inventory"): bare_metal.inventory,
+    ("POST", "/machine/{machine}/{action}"): bare_metal.act,
     ("GET", "/request"): requests.request,
     ("GET", "/activity"): activity.activity,
     ("GET", "/cloud-backups"): cloud_backups.cloud_backups,

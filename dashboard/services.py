@@ -23,6 +23,7 @@ REQUIRED_SERVICES = {
     "key-manager": re.compile(r"certificates\b"),
     "database": re.compile(r"databases?\b"),
     "data-processing": re.compile(r"spark-jobs?\b"),
+    "baremetal": re.compile(r"machines?\b"),
     "orchestration": re.compile(r"stacks?\b"),
     "messaging": re.compile(r"(queues?|topics)\b"),
     "alarming": re.compile(r"alarms?\b"),

@@ -55,6 +55,7 @@ def path_variables(resources: CloudResources) -> dict[str, str]:
         "application": application["id"],
         "run": resources.api_request("GET", runs_path)["jobRuns"][0]["id"],
         "mapping": mapping["id"],
+        "machine": "rack1-node1",
     }
 
 

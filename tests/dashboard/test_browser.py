@@ -28,6 +28,7 @@ PAGE_PATHS = (
     *("images", "images/new", "backups", "networks/map", "addresses", "security-groups"),
     *("load-balancers", "load-balancers/new", "certificates"),
     *("databases", "databases/new", "databases/backups", "spark-jobs"),
+    *("machines", "machines/new"),
     *("overview", "overview/metrics", "ring", "ring/change", "nodes", "why"),
     *("usage", "usage/projects", "activity", "cloud-backups", "queues", "topics"),
     *("people", "users", "projects", "providers", "limits", "account"),

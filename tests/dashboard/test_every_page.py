@@ -23,7 +23,7 @@ API_CALLS_MAX = 6
 PAGE_BYTES_MAX = 25_000
 FIRST_VISIT_BYTES_MAX, FIRST_VISIT_REQUESTS_MAX = 150_000, 8
 # Pages for administrators only.
-ADMIN_PAGES = ("/overview", "/ring", "/nodes", "/request", "/why", "/cloud-backups")
+ADMIN_PAGES = ("/overview", "/ring", "/nodes", "/request", "/why", "/cloud-backups", "/machine")
 SPECIAL_CHARACTERS = "²'\"<>&\0%"
 FIELDS = (
     *("name", "kind", "size", "second", "begin", "port", "url", "format", "life", "project"),

@@ -244,6 +244,14 @@ SAMPLES: dict[str, dict[str, Sample]] = {
         "name": NAME,
         "time": Sample("2020-01-01T00:00", is_refused=True),
     },
+    "POST /machines": {
+        "name": NAME,
+        **dict.fromkeys(("resource_class", "username", "password", "system_id"), TEXT),
+        "address": Sample("https://192.0.2.9"),
+        "mac": Sample("52:54:00:12:36:01"),
+    },
+    "POST /machine/{machine}/add-port": {"mac": Sample("52:54:00:12:36:02", "52:54:00:12:36:03")},
+    "POST /machine/{machine}/maintenance": {"reason": TEXT},
     "POST /images": {
         "url": Sample("http://127.0.0.1:1/b/disk.raw", "http://127.0.0.1:1/a/disk.raw"),
         "name": NAME,
