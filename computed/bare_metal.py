@@ -61,7 +61,10 @@ class BareMetalDriver(Protocol):
         ...
 
     async def undeploy(self, db: Connection, server: ServerRow) -> None:
-        """Start to release the node, which is cleaned if a deployment has started."""
+        """Start to release the node, which is cleaned if a deployment has started.
+
+        Raise Refused with the code `NodeBusy` while the node's operation cannot be interrupted.
+        """
         ...
 
     async def set_power(self, db: Connection, server: ServerRow, target: str) -> None:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from authd.identity_api import IdentityAPI, on_project_deleted
 from blockd.volume_api import VolumeAPI
+from computed.service import Service as ComputeService
 from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.route import Route
@@ -17,7 +17,7 @@ from core.service.definition import ApiDefinition, ServiceDefinition
 from core.sql import rows
 from core.sql.database import Connection
 from imaged.image_api import ImageAPI
-from metald import diskless, tables
+from metald import compute_driver, tables
 from metald.api.allocations import Allocations, delete_allocation
 from metald.api.drivers import Drivers
 from metald.api.node_actions import NodeActions
@@ -39,13 +39,16 @@ STATUSES = {Forbidden: 403, NotFound: 404, Conflict: 409}
 async def open_service(context: ServiceContext) -> Service:
     """Create the service's state when the API process starts."""
     apis = context.require(PortAPI), context.require(ImageAPI)
-    service = replace(
-        context.create(Service, POLICY, *apis, context.require(IdentityAPI).vault),
+    service = context.create(
+        Service,
+        POLICY,
+        *apis,
+        context.require(IdentityAPI).vault,
         volumes=context.require(VolumeAPI),
         cluster_key=context.secrets.cluster_key,
         ipxe_iso_url=boot_server.ipxe_iso_url(context.config),
     )
-    service.hooks.node_deleted.append(partial(diskless.check_node_detached, service))
+    compute_driver.register(service, context.require(ComputeService))
     on_project_deleted(context.database, partial(delete_project_data, service))
     return service
 

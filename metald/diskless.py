@@ -39,6 +39,12 @@ async def is_diskless(db: Connection, node_id: str) -> bool:
     return await _root_target(db, node_id) is not None
 
 
+async def names_volume(db: Connection, node_id: str) -> bool:
+    """Return True if a node's root target names a volume of this cloud."""
+    target = await _root_target(db, node_id)
+    return target is not None and target["volume_project_id"] is not None
+
+
 async def _is_attached(db: Connection, service: Service, target: VolumeTargetRow) -> bool:
     attachment_id = target["attachment_id"] or ""
     return await service.volumes.attachment_connection(db, attachment_id) is not None

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 from computed.agent.config_drive import build_iso
 from computed.bare_metal import BareMetalDriver, NodeStatus
@@ -83,7 +83,7 @@ async def deploy(job: ServerJob) -> None:
     async with service.database.read() as db:
         addresses = await devices.get_addresses(db, service, nics)
     inputs = metadata.MetadataInputs(server, [root] if root else [], nics, addresses)
-    config_drive = await asyncio.to_thread(build_iso, metadata.drive_files(inputs))
+    config_drive = await service.env.offload(partial(build_iso, metadata.drive_files(inputs)))
 
     async def start(db: Connection, current: ServerRow) -> None:
         await driver_of(service).deploy(db, current, root, config_drive)
@@ -116,8 +116,11 @@ async def undeploy(job: ServerJob) -> None:
         raise Refused("NotUndeployed", status.error or "the node was not undeployed")
 
 
-async def set_power(job: ServerJob, *targets: str) -> None:
-    """Try power targets in order until one succeeds, or raise Refused with the last reason."""
+async def set_power(job: ServerJob, *targets: str, label: str = "") -> None:
+    """Try power targets in order until one succeeds, or raise Refused with the last reason.
+
+    `label` distinguishes a job's second use of a target from a retry.
+    """
     error = ""
     for target in targets:
 
@@ -125,6 +128,6 @@ async def set_power(job: ServerJob, *targets: str) -> None:
             await driver_of(job.service).set_power(db, server, target)
             await servers.update(db, job.service, job.server_id, commands=[])
 
-        if not (error := (await _run_step(job, target, start)).error):
+        if not (error := (await _run_step(job, label + target, start)).error):
             return
     raise Refused("NoPowerChange", error)

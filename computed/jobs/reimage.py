@@ -49,7 +49,7 @@ async def rebuild(service: Service, job_row: JobRow) -> Finish:
     if on_bare_metal:
         await bare_metal.deploy(job)
         if not power_on:
-            await bare_metal.set_power(job, "soft power off")
+            await bare_metal.set_power(job, "power off", label="final ")
     else:
         await move.bring_up_on_host(job, servers.host_of(row), power_on=power_on)
     vm_state = states.STOPPED if job.parameters["was"] == states.STOPPED else states.ACTIVE

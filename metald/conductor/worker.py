@@ -95,10 +95,13 @@ async def _clean(service: Service, node: NodeRow) -> Outcome:
 
 
 async def _deploy(service: Service, node: NodeRow) -> Outcome:
-    if _is_fake(node, "deploy"):
-        return states.ACTIVE, {"power_state": POWER_ON}
     async with service.database.read() as db:
         is_diskless = await diskless.is_diskless(db, node["id"])
+        names_volume = await diskless.names_volume(db, node["id"])
+    if _is_fake(node, "deploy"):
+        if names_volume:
+            await diskless.attach(service, node["id"])
+        return states.ACTIVE, {"power_state": POWER_ON}
     if not is_diskless and not node["operation"].get("is_done"):
         operation = await prepare_image(service, node)
         operation["config_drive_bytes"] = len(config_drive(service, node) or b"")

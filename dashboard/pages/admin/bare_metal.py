@@ -153,7 +153,10 @@ def _request_for(context: PageRequest, action: str, uuid: str) -> tuple[str, str
 
 async def act(context: PageRequest) -> Response:
     """Submit a form of a node, after a confirmation if the action is disruptive."""
-    action, item = context.path_params["action"], await _call_api(context, "GET", _node_path(context))
+    action, item = (
+        context.path_params["action"],
+        await _call_api(context, "GET", _node_path(context)),
+    )
     request, back = _request_for(context, action, item["uuid"]), f"/machine/{item['uuid']}"
     if action in CONFIRMATIONS and context.field("sure") != "yes":
         verb, warning = CONFIRMATIONS[action]

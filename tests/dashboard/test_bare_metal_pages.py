@@ -1,0 +1,41 @@
+"""Tests of the pages for bare-metal nodes, on an in-process control plane."""
+
+from __future__ import annotations
+
+from tests.dashboard.bare_metal_resources import enrol_node
+from tests.support.console_harness import ConsoleHarness, ConsoleUser
+
+
+def test_life_of_a_node(own_site: ConsoleHarness) -> None:
+    admin, url = ConsoleUser(own_site), "/console/machine/rack1"
+    assert "No bare-metal nodes yet" in admin.get("/console/machines").main
+    enrol_node(admin.post, "other", 1)
+    page = admin.get("/console/machine/other")
+    assert "https://192.0.2.1" in page.main
+    assert "52:54:00:12:34:01" in page.main
+    assert "controller-secret" not in page.text
+    fields = {"name": "rack1", "driver": "redfish", "password": "controller-secret"}
+    page = admin.post("/console/machines", mac="52:54:00:12:34:01", **fields)
+    assert (page.status, "already exists" in page.main) == (400, True)
+    assert "controller-secret" not in page.text
+    assert admin.get(url).status == 404
+
+    admin.post("/console/machines", name="rack1", driver="fake-hardware")
+    admin.post(f"{url}/manage")
+    admin.until(url, "Manageable")
+    assert "erases all disks" in admin.post(f"{url}/provide").main
+    admin.post(f"{url}/provide", sure="yes")
+    admin.until(url, "Available")
+    assert admin.post(f"{url}/inspect").status == 400
+    assert "Replacing a fan" in admin.post(f"{url}/maintenance", reason="Replacing a fan").main
+    assert "Maintenance" in admin.get("/console/machines").main
+    admin.post(f"{url}/end-maintenance")
+    assert admin.post(f"{url}/power-on").values("//header[h2='Power']/span/text()") == ["On"]
+    [port] = admin.post(f"{url}/add-port", mac="52:54:00:12:34:02").values(
+        "//*[@name='port']/@value"
+    )
+    assert "No ports yet" in admin.post(f"{url}/delete-port", port=port, sure="yes").main
+    assert "from enroll to verifying" in admin.get(f"{url}/history").main
+    assert "no inventory yet" in admin.get(f"{url}/inventory").main
+    assert "rack1" not in admin.post(f"{url}/delete", sure="yes").main
+    assert ConsoleUser(own_site, "demo", "demo").get("/console/machine/other").status >= 400
