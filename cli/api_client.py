@@ -6,6 +6,7 @@ It uses one token and raises errors with the services' own messages.
 from __future__ import annotations
 
 import asyncio
+import json
 import time
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
@@ -24,6 +25,7 @@ from core.rpc.service_client import ServiceLink
 VERSIONS = {
     "compute": {"OpenStack-API-Version": "compute 2.79"},
     "volume": {"OpenStack-API-Version": "volume 3.60"},
+    "baremetal": {"X-OpenStack-Ironic-API-Version": "1.89"},
 }
 POLL_INTERVAL_S = 0.05
 TOKEN_LIFETIME_US = 3_600_000_000
@@ -165,6 +167,8 @@ def checked_body(reply: Reply) -> Body:
     if reply.status < 300:
         return body
     inner: Any = next(iter(body.values()), None)
+    if isinstance(body.get("error_message"), str):  # The Bare Metal API nests JSON text.
+        inner = json.loads(body["error_message"])
     source = inner if isinstance(inner, dict) else body
     # The telemetry API uses `description`, and the Load Balancer API uses `faultstring`.
     detail = source.get("message") or source.get("description") or source.get("faultstring")

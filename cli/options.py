@@ -64,7 +64,8 @@ def _resolve_data_dir(context: click.Context, _option: click.Parameter, value: P
     data = expand_path(value)
     # This comes first, because the service's user controls the PID file of `canonical_data_dir`.
     if packaged.is_packaged(data):
-        packaged.prepare_command(context.command.name or "")
+        is_lab = context.parent is not None and context.parent.command.name == "lab"
+        packaged.prepare_command("lab" if is_lab else context.command.name or "")
         return packaged.DATA
     data = canonical_data_dir(data)
     if not os.geteuid():

@@ -23,8 +23,8 @@ HOME = "/var/cache/ringstack-service"
 NOTIFY_SOCKET = "NOTIFY_SOCKET"  # The variable that systemd sets for the service; see sd_notify(3).
 SYSTEMCTL_VERBS = {"up": "start", "down": "stop"}
 # `volume attach` and `volume detach` manage block devices. `image build` and
-# `baremetal ramdisk` install packages.
-ROOT_COMMANDS = frozenset({"attach", "detach", "build", "ramdisk"})
+# `baremetal ramdisk` install packages. The commands of `baremetal lab` run QEMU.
+ROOT_COMMANDS = frozenset({"attach", "detach", "build", "ramdisk", "lab"})
 
 
 def is_running_from_package() -> bool:

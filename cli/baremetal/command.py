@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from cli.baremetal.lab import lab
 from cli.baremetal.ramdisk import ramdisk
 
 
@@ -16,3 +17,4 @@ def baremetal() -> None:
 
 
 baremetal.add_command(ramdisk)
+baremetal.add_command(lab)

@@ -16,6 +16,7 @@ from typing import BinaryIO, NamedTuple
 
 import msgspec
 
+from apid.services import COMPUTE
 from cli.supervisor import hang_detection
 from core.errors import RingstackError
 from core.installation import Installation
@@ -29,6 +30,7 @@ log = logging.getLogger("ringstack.supervisor")
 READY_TIMEOUT_S = 60.0
 STOP_TIMEOUT_S = 15.0
 RESTART_WAIT_S = 10.0
+LAB_DIRECTORY = "lab"  # The files of `ringstack baremetal lab`, in the data directory.
 CLEANUP_TIMEOUT_S = 90.0  # Allows for the minute that guests have to shut down.
 MALLOC_LOW_MEMORY = {  # glibc allocator settings that minimize memory use. See mallopt(3).
     "MALLOC_ARENA_MAX": "1",
@@ -289,11 +291,16 @@ class Daemon:
 
         The command stops resources that outlive a restart of the daemon, such as guests.
         """
-        if not self.spec.cleanup:
-            return
+        lab = self._installation.data / LAB_DIRECTORY
+        if self.spec.name == COMPUTE and lab.is_dir():
+            await self._run_cleanup("cli.baremetal.machines", str(lab))
+        if self.spec.cleanup:
+            await self._run_cleanup(*self.spec.cleanup)
+
+    async def _run_cleanup(self, *command: str) -> None:
         with self._open_log() as log_file:
             process = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", *self.spec.cleanup, stdout=log_file, stderr=log_file
+                sys.executable, "-m", *command, stdout=log_file, stderr=log_file
             )
         try:
             async with asyncio.timeout(CLEANUP_TIMEOUT_S):

@@ -150,6 +150,14 @@ TARGETS = {
         unit/stackd/test_databases.py""",
         workers=2,
     ),
+    "baremetal-lab": Target(
+        "The bare-metal guide, and deployments by Redfish, IPMI and UEFI on emulated machines",
+        "system/test_baremetal_lab.py",
+    ),
+    "baremetal-faults": Target(
+        "Emulated machines: a killed API, a power cut, stale tokens and bad input",
+        "system/test_baremetal_faults.py",
+    ),
     "database-acceptance": Target(
         "Branches, restores and a promotion under pgbench, in namespaces",
         "system/test_database_acceptance.py::*[namespaces]",
