@@ -38,6 +38,7 @@ class Controller:
 
     async def set_media(self, device_type: str | None, url: str | None) -> None:
         """Eject the virtual media of a type (None for all), and then insert `url` if given."""
+        del device_type, url
         raise unsupported("virtual media")
 
     async def inject_nmi(self) -> None:

@@ -152,11 +152,15 @@ TARGETS = {
     ),
     "baremetal-lab": Target(
         "The bare-metal guide, and deployments by Redfish, IPMI and UEFI on emulated machines",
-        "system/test_baremetal_lab.py",
+        "system/test_baremetal_lab.py system/test_baremetal_drivers.py",
     ),
     "baremetal-faults": Target(
         "Emulated machines: a killed API, a power cut, stale tokens and bad input",
         "system/test_baremetal_faults.py",
+    ),
+    "baremetal-conductor": Target(
+        "Bare-metal provisioning in virtual time: each operation, bad input and crashes",
+        "unit/metald/test_conductor.py",
     ),
     "database-acceptance": Target(
         "Branches, restores and a promotion under pgbench, in namespaces",
