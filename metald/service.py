@@ -36,8 +36,8 @@ class Service(BaseService):
     networks: PortAPI
     images: ImageAPI
     vault: Vault
-    volumes: VolumeAPI = field(default=None, kw_only=True)  # type: ignore[assignment]
-    cluster_key: bytes = field(default=b"", kw_only=True, repr=False)  # Derives export keys.
+    volumes: VolumeAPI = field(kw_only=True)
+    cluster_key: bytes = field(kw_only=True, repr=False)  # Derives export keys.
     hooks: Hooks = field(default_factory=Hooks, kw_only=True)
     ipxe_iso_url: str = field(default="", kw_only=True)
 

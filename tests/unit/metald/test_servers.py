@@ -76,7 +76,8 @@ class MetalHarness(GuestHarness):
         self.wait_until(lambda: self.node(node_id)["provision_state"] == state)
 
     def change_node(self, **columns: Any) -> None:
-        self.transact(lambda db: rows.update(db, tables.node, self.node_id, columns))
+        changes: Any = columns
+        self.transact(lambda db: rows.update(db, tables.node, self.node_id, changes))
 
     def use_ramdisk(self) -> None:
         """Make deployment and cleaning fail, because the cloud has no provisioning network."""
