@@ -41,7 +41,7 @@ TARGETS = {
         """model/test_change_counters.py model/test_torn_log.py property/test_ring.py
         unit/computed/test_crash.py unit/computed/test_volume_backed.py
         unit/computed/test_live_migration.py
-        unit/sparkd/test_job_runs.py unit/metald/test_servers.py
+        unit/sparkd/test_job_runs.py
         unit/networkd/test_changes.py unit/proxy_store/test_version_histories.py
         unit/stackd/test_crash.py unit/stackd/test_data_retention.py unit/stackd/test_preview.py""",
         workers=2,
@@ -158,9 +158,13 @@ TARGETS = {
         "Emulated machines: a killed API, a power cut, stale tokens and bad input",
         "system/test_baremetal_faults.py",
     ),
+    "baremetal-diskless": Target(
+        "A diskless machine: a killed block daemon, and fencing",
+        "system/test_baremetal_diskless.py",
+    ),
     "baremetal-conductor": Target(
         "Bare-metal provisioning in virtual time: each operation, bad input and crashes",
-        "unit/metald/test_conductor.py",
+        "unit/metald/test_conductor.py unit/metald/test_servers.py",
     ),
     "database-acceptance": Target(
         "Branches, restores and a promotion under pgbench, in namespaces",
