@@ -95,7 +95,15 @@ async def _open_service(context: ServiceContext) -> Service:
     apis = context.require(PortAPI), context.require(ImageAPI), context.require(IdentityAPI).vault
     policy = context.policy(PolicyFile("baremetal.yaml", ()))
     volumes = context.require(VolumeAPI)
-    return Service(context.env, context.database, policy, "node1", *apis, volumes=volumes)
+    return Service(
+        context.env,
+        context.database,
+        policy,
+        "node1",
+        *apis,
+        volumes=volumes,
+        cluster_key=context.secrets.cluster_key,
+    )
 
 
 class ConductorHarness(GuestHarness):

@@ -10,10 +10,10 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
-import metald.app
 import pytest
 from pycdlib.pycdlib import PyCdlib
 
+import metald.app
 from apid.check.compare import compare
 from apid.check.gather import gather
 from core.errors import Refused
