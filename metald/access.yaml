@@ -26,6 +26,10 @@ resources:
     name: uuid
   metal_allocation: {service: baremetal, path: /v1/allocations, body: {resource_class: x}, name: uuid}
 rows:
+  baremetal-boot:
+    - POST /ports/<port>/task: {}
+    - POST /ports/<port>/heartbeat: {}
+    - POST /ports/<port>/result: {}
   baremetal:
     - POST /v1/chassis: {}
     - PATCH /v1/chassis/<chassis>: &patch [{op: add, path: /extra/x, value: x}]

@@ -77,14 +77,9 @@ async def attach_tenant_networks(db: Connection, service: Service, node: NodeRow
 async def detach_networks(db: Connection, service: Service, node: NodeRow) -> None:
     """Delete a node's provisioning ports and unbind its VIFs, which stay attached."""
     for card in await _cards(db, node):
-        await detach_card(db, service, card)
-
-
-async def detach_card(db: Connection, service: Service, card: PortRow) -> None:
-    """Delete the provisioning port of one network card and unbind its VIF."""
-    await _delete_boot_port(db, service, card)
-    if card["vif_id"]:
-        await service.networks.machines.unbind(db, card["vif_id"])
+        await _delete_boot_port(db, service, card)
+        if card["vif_id"]:
+            await service.networks.machines.unbind(db, card["vif_id"])
 
 
 async def attach_vif(

@@ -41,6 +41,7 @@ UNAUDITED = {
     *("/metric/v1/batch/metrics/measures", "/metric/v1/batch/resources/metrics/measures"),
     "/compute/metadata/{}/latest/api/token",
     "/managed-guests/ports/{}/report",
+    *(f"/baremetal-boot/ports/{{}}/{name}" for name in ("task", "heartbeat", "result")),
     "/metric/v1/metric/{}/measures",
     "/metric/v1/resource/{}/{}/metric/{}/measures",
     *(f"/prometheus/api/v1/{name}" for name in ("query", "query_range", "series", "labels")),

@@ -164,7 +164,7 @@ TARGETS = {
     ),
     "baremetal-conductor": Target(
         "Bare-metal provisioning in virtual time: each operation, bad input and crashes",
-        "unit/metald/test_conductor.py unit/metald/test_servers.py",
+        "unit/metald/test_conductor.py unit/metald/test_boot_server.py unit/metald/test_servers.py",
     ),
     "database-acceptance": Target(
         "Branches, restores and a promotion under pgbench, in namespaces",
