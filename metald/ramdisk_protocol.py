@@ -32,7 +32,9 @@ DEFAULT_ROOT_MIN_BYTES = 4 * GIB
 KERNEL_IMAGE, KERNEL_FORMAT = "baremetal-deploy-kernel", "aki"
 RAMDISK_IMAGE, RAMDISK_FORMAT = "baremetal-deploy-ramdisk", "ari"
 # A diskless system inherits these. Renaming or reconfiguring its interface would cut off its root.
-KERNEL_OPTIONS = "console=tty0 console=ttyS0 quiet panic=30 net.ifnames=0 network-config=disabled"
+KERNEL_OPTIONS = (
+    "console=tty0 console=ttyS0,115200 quiet panic=30 net.ifnames=0 network-config=disabled"
+)
 CHECKSUM_ALGORITHMS = {32: "md5", 64: "sha256", 128: "sha512"}  # By length in hex digits.
 
 DISK_TEXT_FIELDS = ("model", "vendor", "serial", "wwn_with_extension", "hctl", "by_path")

@@ -28,6 +28,7 @@ NBDKIT_PARTS = (
 PROGRAMS = {  # Programs and the Debian packages that provide them.
     **dict.fromkeys(("/bin/dd", "/usr/bin/md5sum"), "coreutils"),
     **dict.fromkeys(("/usr/bin/sha256sum", "/usr/bin/sha512sum"), "coreutils"),
+    "/sbin/modprobe": "kmod",
     "/usr/bin/cmp": "diffutils",
     "/sbin/blkdiscard": "util-linux",
     "/sbin/sfdisk": "fdisk",
@@ -35,7 +36,7 @@ PROGRAMS = {  # Programs and the Debian packages that provide them.
     "/bin/efibootmgr": "efibootmgr",
 }
 DISKLESS_PROGRAMS = {"/usr/bin/nbdkit": "nbdkit", "/sbin/nbd-client": "nbd-client"}
-TOOLS = {"/bin/busybox": "busybox-static", "/sbin/depmod": "kmod", **PROGRAMS, **DISKLESS_PROGRAMS}
+TOOLS = {"/bin/busybox": "busybox-static", **PROGRAMS, **DISKLESS_PROGRAMS}
 SCRIPTS = {
     "init": "ramdisk_init.sh",
     **{f"etc/{name}": name for name in ("dhcp.sh", "ramdisk_hardware.sh", "ramdisk_tasks.sh")},
@@ -74,7 +75,7 @@ def ensure_ramdisk(progress: Callable[[str], None]) -> tuple[Path, Path]:
         raise Refused("NoTools", f"to build the ramdisk, run: apt-get install {' '.join(names)}")
     cache = image.CACHE.expanduser()
     cache.mkdir(parents=True, exist_ok=True)
-    progress("[1/3] Fetching Debian's kernel package")
+    progress("[1/3] Checking Debian's kernel package (70 MB, downloaded once)")
     package = image.kernel_package(cache, "linux-image-amd64")
     inputs = (Path(__file__), *map(Path, TOOLS), *(HERE / name for name in SCRIPTS.values()))
     digest = hashlib.sha256(f"{package.name} {sorted(FIRMWARE.glob('*'))}".encode())
@@ -107,7 +108,7 @@ def _build(package: Path, scratch: Path, progress: Callable[[str], None]) -> tup
         *map(directory, ("dev", "mnt", "new", "proc", "run", "sys", "tmp")),
         program("bin/busybox", Path("/bin/busybox").read_bytes()),
         *(link(f"bin/{name}", "busybox") for name in sorted(applets)),
-        link("sbin/modprobe", "../bin/busybox"),
+        link("sbin/modprobe", "../usr/sbin/modprobe"),
         *(program(name, (HERE / source).read_bytes()) for name, source in SCRIPTS.items()),
         *image.with_libraries(*PROGRAMS),
     ]
@@ -131,7 +132,7 @@ def _module_entries(scratch: Path, version: str) -> list[Entry]:
         data, path = (source / name).read_bytes(), target / f"{name.removesuffix('.xz')}.xz"
         path.parent.mkdir(parents=True, exist_ok=True)
         is_compressed = name.endswith(".xz")
-        path.write_bytes(data if is_compressed else _compress_module(data))
+        path.write_bytes(data if is_compressed else lzma.compress(data, preset=0))
     for path in source.glob("modules.[bo]*"):
         shutil.copyfile(path, target / path.name)
     run("depmod", "-b", scratch / "selected", version)
@@ -152,7 +153,3 @@ def _archive(entries: Iterable[Entry]) -> bytes:
 
 def _compress(data: bytes) -> bytes:
     return gzip.compress(data, 4, mtime=0)
-
-
-def _compress_module(data: bytes) -> bytes:
-    return lzma.compress(data, check=lzma.CHECK_CRC32, preset=0)  # Busybox supports only CRC32.

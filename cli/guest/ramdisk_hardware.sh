@@ -1,5 +1,7 @@
 # Hardware discovery for the deploy ramdisk, which has no udev. The agent and its tasks source this.
 
+modprobe() { /usr/sbin/modprobe "$@"; } # Busybox's applet ignores soft dependencies.
+
 # Load modules by modalias until no new device appears. A controller's driver reveals its disks.
 load_drivers() {
   local previous= current

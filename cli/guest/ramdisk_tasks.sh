@@ -6,9 +6,10 @@ set -eu -o pipefail
 MIB=1048576
 MBR_SECTORS_MAX=4294967295
 RECONNECT_S=600
+INTERRUPTIONS_MAX=20
 
 fail() { echo "$*" >&2; exit 1; }
-progress() { echo "ramdisk: $*"; echo "$*" >/run/progress; }
+progress() { echo "ramdisk: $*" || :; echo "$*" >/run/progress; }
 copy() { /usr/sbin/dd bs=4M status=none "$@"; }
 drop_cache() { sync; blockdev --flushbufs "$1"; }
 read_back() { drop_cache "$1"; copy if="$1" iflag=skip_bytes,count_bytes skip="$2" count="$3"; }
@@ -16,12 +17,16 @@ partitions() { ls "/sys/block/$1" | sed -n "s|^$1|/dev/&|p"; }
 
 # download NAME COMMAND...: pipe a file into a command. Start again if the transfer breaks.
 download() {
-  local name=$1
+  local name=$1 interruptions=0
   shift
   until { wget -q -O - "$url/$name" 2>/run/download.log; } |
     { "$@" || { touch /run/write-failed; false; }; }; do
     [ ! -e /run/write-failed ] || fail "Could not write the $name."
     ! grep 'HTTP/1\.. 4' /run/download.log >&2 || fail "Could not download the $name."
+    # An API outage does not count. The server's deadline limits it.
+    grep -qE "can't connect|HTTP/1\.. 503" /run/download.log || interruptions=$((interruptions + 1))
+    [ $interruptions -lt $INTERRUPTIONS_MAX ] ||
+      fail "Could not download the $name in $interruptions attempts: $(cat /run/download.log)"
     progress "retrying the download of the $name: $(cat /run/download.log)"
     sleep 3
   done
