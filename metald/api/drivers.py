@@ -98,12 +98,12 @@ class Drivers(Component[Service]):
 
     async def _reject(self, feature: str, first: int, status: int, call: ApiRequest) -> None:
         call.not_found_is_public = True
-        if minor(call) < first:
-            raise Fault(status, f"{feature} requires API version 1.{first}.")
         if "node" in call.variables:
             async with self._database.read() as db:
                 await authorized_node(db, call)
-        else:
+        if minor(call) < first:
+            raise Fault(status, f"{feature} requires API version 1.{first}.")
+        if not call.allowed:
             call.allow()
         raise unsupported(feature)
 

@@ -115,7 +115,7 @@ class VifBody(TypedDict):
 class MediaBody(TypedDict):
     """An image that the controller downloads and presents as a drive."""
 
-    device_type: Literal["cdrom", "disk", "floppy"]
+    device_type: ShortText
     image_url: Annotated[str, length(1, 2048), matches(r"https?://[!-~]+")]
     image_download_source: NotRequired[Literal["http"]]
 
@@ -245,13 +245,13 @@ class NodeActions(Component[Service]):
 
     async def attach_media(self, call: ApiRequest) -> None:
         node, body = await self._node(call), validate(_body(call), MediaBody)
-        await operations.attach_media(self._service, node, body["device_type"], body["image_url"])
+        await operations.attach_media(self._service, node, body["device_type"].lower(), body["image_url"])
 
     async def detach_media(self, call: ApiRequest) -> None:
         node = await self._node(call)
         call.query.reject_unknown("device_types")
         devices = call.variables.get("device") or call.query.get("device_types") or ""
-        for device in sorted(set(devices.split(","))):
+        for device in sorted(set(devices.lower().split(","))):
             await operations.detach_media(self._service, node, device or None)
 
     async def vifs(self, db: Connection, call: ApiRequest, node: NodeRow) -> JsonObject:

@@ -44,8 +44,10 @@ CONVENTIONS = ApiConventions(error_response, VERSIONS)
 
 class _Table(RouteTable):
     def find(self, method: str, path: str) -> Match:
-        # Ironic ignores repeated slashes, and the suffix `.json` before 1.91.
-        return super().find(method, re.sub("/+", "/", path).removesuffix(".json"))
+        # Ironic ignores repeated slashes and the suffix `.json`. Bookmark links omit `/v1`.
+        path = re.sub("/+", "/", path).removesuffix(".json").strip("/")
+        is_complete = path.partition("/")[0] in {"", "v1"}
+        return super().find(method, path if is_complete else f"v1/{path}")
 
 
 class BareMetalApp(App):

@@ -135,7 +135,8 @@ def project_nodes(call: ApiRequest) -> Condition:
 
 async def lookup(db: Connection, call: ApiRequest, table: Table[Any], ident: str) -> Any:
     """Return the row with this UUID or logical name, or None; or raise Fault 400."""
-    if UUID.fullmatch(ident) or "name" not in table.c:
+    has_names = "name" in table.c and (table is not tables.port or minor(call) >= 88)
+    if UUID.fullmatch(ident) or not has_names:
         return await rows.by_id(db, table, canonical_uuid(ident))
     if minor(call) < 5:
         return None

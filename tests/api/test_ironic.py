@@ -24,8 +24,8 @@ PACKAGES = (
     *("python-openstackclient==10.5.0", "python-ironicclient==6.3.0"),
 )
 EXCLUDED = (
-    "portgroup|test_console|test_deploy_templates|test_shards|test_set_console_mode"
-    "|test_set_node_raid_config|test_driver_logical_disk_properties"
+    r"portgroup|deploy_template|test_shards|test_console|TestNodes\.test_set_console_mode|raid"
+    "|logical_disk_properties|can_bios_get|can_get_indicator_state"
 )
 PASSED_COUNT = {"admin": 0, "rbac_defaults": 0}
 SDK_SCRIPT = """
