@@ -102,7 +102,8 @@ async def attach_vif(
     if other := await rows.first_by(db, tables.port, vif_id=vif_id):
         text = f"Unable to attach VIF because VIF {vif_id} is already attached to Ironic port"
         raise Conflict("VifAlreadyAttached", f"{text} {other['id']}")
-    physical, is_managed = None, node["interfaces"].get("network") != "noop"
+    physical, interfaces = None, node["interfaces"]
+    is_managed = interfaces.get("network") != "noop" and interfaces.get("deploy") != "fake"
     # The interface `noop` accepts any ID, but an operator may later change the interface.
     if is_managed or await service.networks.machines.get(db, vif_id):
         network = await service.networks.machines.authorize(db, context, vif_id)

@@ -27,7 +27,7 @@ EXCLUDED = (
     r"portgroup|deploy_template|test_shards|test_console|TestNodes\.test_set_console_mode|raid"
     "|logical_disk_properties|can_bios_get|can_get_indicator_state"
 )
-PASSED_COUNT = {"admin": 0, "rbac_defaults": 0}
+PASSED_COUNT = {"admin": 270, "rbac_defaults": 88}
 SDK_SCRIPT = """
 import openstack
 metal = openstack.connect().baremetal
