@@ -245,7 +245,9 @@ class NodeActions(Component[Service]):
 
     async def attach_media(self, call: ApiRequest) -> None:
         node, body = await self._node(call), validate(_body(call), MediaBody)
-        await operations.attach_media(self._service, node, body["device_type"].lower(), body["image_url"])
+        await operations.attach_media(
+            self._service, node, body["device_type"].lower(), body["image_url"]
+        )
 
     async def detach_media(self, call: ApiRequest) -> None:
         node = await self._node(call)

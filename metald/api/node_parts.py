@@ -80,6 +80,9 @@ class NodePart(Resource):
         call.allow(of=resource.node_facts(node))
         if row is not None:
             await self._check_node(db, row, document)
+        is_added = row is None or row["node_id"] != node["id"]
+        if is_added and self.table is tables.volume_target:
+            operations.check_unlocked(node)  # A job may have chosen between disk and volume.
         others = self.table.c.node_id == node["id"], self.table.c.id != document["uuid"]
         if await rows.count(db, self.table, *others) >= PER_NODE_MAX:
             raise bad_request(f"A node can have at most {PER_NODE_MAX} {self.noun.lower()}s.")

@@ -163,7 +163,7 @@ class Nodes(Resource):
         selected: list[Condition] = []
         if not call.is_allowed("baremetal:node:list_all"):
             selected.append(resource.project_nodes(call))
-            if query.get("sort_key") in RESTRICTED_FIELDS:
+            if {key.strip() for key in query.values("sort_key")} & {*RESTRICTED_FIELDS}:
                 call.allow("baremetal:node:list_all")
         values = query.exact(*EQUALITY_FILTERS)
         if "chassis" in call.variables:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
@@ -60,6 +61,11 @@ class Controller:
 def invalid(key: str, expected: str) -> Refused:
     """Return the error for an invalid value in `driver_info`. It omits the value."""
     return Refused("InvalidParameter", f"Invalid {key} in driver_info: it must be {expected}.")
+
+
+def without_host(message: str, host: str) -> str:
+    """Mask a controller's address in an error message, which a node's owner may read."""
+    return re.sub(rf"\b{re.escape(host)}\b", "******", message, flags=re.IGNORECASE)
 
 
 def unsupported(feature: str) -> Refused:

@@ -8,7 +8,7 @@ from typing import Any
 
 from core.errors import NotFound, Refused, Unavailable, failure_reason
 from core.runtime.command import run
-from metald.drivers.controller import Controller, invalid
+from metald.drivers.controller import Controller, invalid, without_host
 from metald.states import POWER_OFF, POWER_ON, SOFT_POWER_OFF
 
 # The option, default and pattern for each key of `driver_info`.
@@ -81,9 +81,10 @@ class Ipmi(Controller):
             message = "ipmitool is not installed. Run `sudo apt-get install ipmitool`."
             raise Refused("NoTool", message) from None
         if result.status:
+            errors = without_host(result.errors, self._text("ipmi_address"))
             raise Unavailable(
                 "ControllerFailed",
-                f"IPMI call failed: {failure_reason(result.status, result.errors)}. "
+                f"IPMI call failed: {failure_reason(result.status, errors)}. "
                 "Check ipmi_address, ipmi_username, ipmi_password and ipmi_cipher_suite.",
             )
         return result.output.decode(errors="replace").strip()

@@ -11,11 +11,12 @@ from contextlib import closing
 from typing import Any, TypeVar
 
 from core.errors import Refused, Unavailable
-from metald.drivers.controller import Controller, invalid, unsupported
+from metald.drivers.controller import Controller, invalid, unsupported, without_host
 from metald.states import POWER_OFF, POWER_ON, SOFT_POWER_OFF
 
 T = TypeVar("T")
-ADDRESS = re.compile(r"(https?://)?([\w.:\[\]-]+)(/[\w./-]*)?", re.ASCII)
+HOST = r"([\w.-]+|\[[0-9A-Fa-f:.]+\])"
+ADDRESS = re.compile(rf"(https?://)?{HOST}(:[0-9]{{1,5}})?(/[\w./-]*)?", re.ASCII)
 RESET_TYPES = {POWER_ON: "On", POWER_OFF: "ForceOff", SOFT_POWER_OFF: "GracefulShutdown"}
 SOURCES = {"pxe": "Pxe", "disk": "Hdd", "cdrom": "Cd", "bios": "BiosSetup"}
 MODES = {"bios": "Legacy", "uefi": "UEFI"}
@@ -39,8 +40,9 @@ class Redfish(Controller):
         super().__init__(driver_info)
         if not (address := ADDRESS.fullmatch(self._text("redfish_address"))):
             raise invalid("redfish_address", "a URL such as https://bmc.example.com")
-        self._url = (address[1] or "https://") + address[2]
-        self._root_prefix = (address[3] or "").rstrip("/") or "/redfish/v1"
+        self._url = (address[1] or "https://") + address[2] + (address[3] or "")
+        self._host = address[2].strip("[]")
+        self._root_prefix = (address[4] or "").rstrip("/") or "/redfish/v1"
         self._system_id = self._text("redfish_system_id", "")
         if not re.fullmatch(r"(/[\w.:-]+)*/?", self._system_id):
             raise invalid("redfish_system_id", "a path such as /redfish/v1/Systems/1")
@@ -118,12 +120,12 @@ class Redfish(Controller):
                 root = sushy.Sushy(self._url, auth=auth, **options)
                 return action(root.get_system(self._system_id or None))
         except sushy.exceptions.AccessError:
-            message = f"The Redfish controller {self._url} rejected the user name or password."
+            message = "The Redfish controller rejected the user name or password."
             raise Refused("ControllerDenied", message) from None
         except (sushy.exceptions.ConnectionError, sushy.exceptions.ServerSideError) as error:
-            message = f"Redfish connection failed: {str(error)[:500]}"
+            message = f"Redfish connection failed: {without_host(str(error), self._host)[:500]}"
             raise Unavailable("ControllerFailed", message) from None
         # sushy does not wrap the errors that a malformed response causes.
         except (sushy.exceptions.SushyError, OSError, ValueError, AttributeError) as error:
-            message = f"Redfish request to {self._url} failed: {str(error)[:500]}"
+            message = f"Redfish request failed: {without_host(str(error), self._host)[:500]}"
             raise Refused("ControllerFailed", message) from None
