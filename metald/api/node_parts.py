@@ -74,7 +74,7 @@ class NodePart(Resource):
     async def prepare(
         self, db: Connection, call: ApiRequest, row: Row | None, document: JsonObject
     ) -> JsonObject:
-        # Only a caller who sees all nodes learns that a node does not exist.
+        # Without `list_all`, a missing node and a hidden node get the same status.
         status = 400 if call.is_allowed("baremetal:node:list_all") else 403
         node = await resource.visible_node(db, call, document["node_uuid"], status)
         call.allow(of=resource.node_facts(node))
