@@ -40,7 +40,7 @@ def paused(pid: int) -> Iterator[None]:
 def kill_api(lab: MetalLab, name: str, state: str) -> None:
     """Kill the API process while a node is in `state`, and wait for its successor."""
     lab.wait_for(name, state)
-    kill(pid := lab.pid("api"))
+    kill(pid := lab.pid("apid"))
     wait_for_exit(pid)
 
     def responds() -> bool:
@@ -54,7 +54,7 @@ def kill_api(lab: MetalLab, name: str, state: str) -> None:
 def available_machine(lab: MetalLab, *options: str) -> str:
     """Return a node that is available without having been cleaned, which saves one boot."""
     name = lab.add_machine(*options)
-    lab.patch(name, "/automated_clean", False)  # noqa: FBT003
+    lab.patch(name, "/automated_clean", False)
     lab.make_available(name)
     return name
 
