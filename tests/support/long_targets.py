@@ -151,8 +151,12 @@ TARGETS = {
         workers=2,
     ),
     "baremetal-lab": Target(
-        "The bare-metal guide, and deployments by Redfish, IPMI and UEFI on emulated machines",
+        "Deployments by Redfish, IPMI and UEFI on emulated machines",
         "system/test_baremetal_lab.py system/test_baremetal_drivers.py",
+    ),
+    "guide-baremetal": Target(
+        "The bare-metal guide, and a machine on a bridged physical network",
+        "api/test_baremetal_guide.py system/test_baremetal_bridge.py",
     ),
     "baremetal-faults": Target(
         "Emulated machines: a killed API, a power cut, stale tokens and bad input",

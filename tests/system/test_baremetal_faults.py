@@ -70,7 +70,7 @@ def import_disk(lab: MetalLab, name: str, *, random_mib: int = 0, size_mib: int)
 
 
 def test_every_transient_state_survives_a_killed_api(lab: MetalLab) -> None:
-    name = lab.add_machine()
+    name = lab.add_machine("--disk-gib=1")
     lab.patch(name, "/instance_info/image_source", "guest")
     steps = (
         ("manage", "verifying", None, "manageable"),
