@@ -125,7 +125,8 @@ def parse_result(body: bytes) -> Result:
     status, _, reason = rest.partition(" ")
     if task not in {"deploy", "erase", "diskless"} or status not in {"ok", "error"}:
         raise Refused("BadReport", "The agent's result is malformed.")
-    return Result(task, None if status == "ok" else reason[:REASON_MAX] or "no reason was reported")
+    error = reason.strip()[:REASON_MAX] or "The agent reported no reason."
+    return Result(task, None if status == "ok" else error)
 
 
 def parse_inventory(body: bytes) -> Inventory:

@@ -24,7 +24,7 @@ download() {
     [ ! -e /run/write-failed ] || fail "Could not write the $name."
     ! grep 'HTTP/1\.. 4' /run/download.log >&2 || fail "Could not download the $name."
     # An API outage does not count. The server's deadline limits it.
-    grep -qE "can't connect|HTTP/1\.. 503" /run/download.log || interruptions=$((interruptions + 1))
+    grep -qE "can't connect|HTTP/1\.. 5" /run/download.log || interruptions=$((interruptions + 1))
     [ $interruptions -lt $INTERRUPTIONS_MAX ] ||
       fail "Could not download the $name in $interruptions attempts: $(cat /run/download.log)"
     progress "retrying the download of the $name: $(cat /run/download.log)"
@@ -195,11 +195,11 @@ diskless() {
   (exec -a @nbdkit /usr/sbin/nbdkit -U /run/root.sock -P /run/nbdkit.pid --log=stderr \
     --filter=retry nbd hostname="$1" port="$2" export="$3" \
     tls=require tls-username="$4" tls-psk=/run/key.psk \
-    retries=$((RECONNECT_S / 2)) retry-delay=2 retry-exponential=false)
+    retries=$((RECONNECT_S / 2)) retry-delay=2 retry-exponential=false 2>/dev/console)
   modprobe nbd
   until timeout 60 /usr/sbin/nbd-client -u /run/root.sock /dev/nbd0 -b 512 -t $((2 * RECONNECT_S))
   do
-    progress "could not connect to the volume: $(tail -n 2 /run/task.log)"
+    progress "could not connect to the volume; retrying"
     sleep 3
   done
   echo -1000 >"/proc/$(cat /run/nbdkit.pid)/oom_score_adj"

@@ -166,6 +166,10 @@ TARGETS = {
         "A diskless machine: a killed block daemon, and fencing",
         "system/test_baremetal_diskless.py",
     ),
+    "baremetal-ramdisk": Target(
+        "The deploy ramdisk's agent, and Debian on a SATA disk and an e1000e card",
+        "system/test_deploy_ramdisk.py system/test_baremetal_debian.py",
+    ),
     "baremetal-conductor": Target(
         "Bare-metal provisioning in virtual time: each operation, bad input and crashes",
         "unit/metald/test_conductor.py unit/metald/test_boot_server.py unit/metald/test_servers.py",

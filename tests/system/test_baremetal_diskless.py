@@ -1,61 +1,96 @@
-"""A lab machine whose root file system is on a ring volume."""
+"""Lab machines whose root file system is a volume."""
 
 from __future__ import annotations
 
-import shlex
+import json
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support import debian_generic_image
+from tests.support import debian_image, small_images
 from tests.support.engine_cloud import until
 from tests.support.metal_lab import MetalLab, metal_lab
-from tests.support.running_cloud import kill, wait_for_exit
+from tests.support.running_cloud import kill
+from tests.support.tool_install import run
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-# The ticks use only shell built-ins, so they continue while the root file system hangs.
-WRITER = """exec >/dev/ttyS0 3<> <(:)
-while :; do echo @tick; read -t 1 -u 3; done &
-while :; do dd if=/dev/urandom of=/marker bs=4k count=1 conv=fsync && echo @synced; read -t 1 -u 3
-done"""
+WRITER = "while echo x >>/lines && sync; do echo written >/dev/console; sleep 1; done"
 
 
-def wait_for_lines(lab: MetalLab, name: str, word: str, count: int) -> None:
-    target = lab.serial_log(name).count(word) + count
-    until(lambda: lab.serial_log(name).count(word) >= target, f"{count} more {word} lines", 300)
+@pytest.fixture(scope="module")
+def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MetalLab]:
+    with metal_lab(tmp_path_factory.mktemp("diskless")) as cloud:
+        yield cloud
 
 
-def test_machine_survives_the_block_daemon_and_is_fenced(tmp_path: Path) -> None:
-    image, value = debian_generic_image.image(), ("-f", "value", "-c", "id")
-    with metal_lab(tmp_path) as lab:
-        name = lab.add_machine("--memory-mib=768")
-        lab.patch(name, "/automated_clean", False)
-        lab.make_available(name)
-        lab.openstack("image", "create", "--disk-format=raw", "--file", image, "debian")
-        volume_id = lab.openstack("volume", "create", "--image=debian", "--size=3", "root", *value)
-        volume_id = volume_id.strip()
-        status = ("volume", "show", volume_id, "-f", "value", "-c", "status")
-        until(lambda: lab.openstack(*status).strip() == "available", "the root volume", 300)
-        target = {"node_uuid": lab.node(name)["uuid"], "volume_type": "nbd", "boot_index": 0}
-        lab.call("POST", "/baremetal/v1/volume/targets", target | {"volume_id": volume_id})
-        lab.provision(name, "active", configdrive=lab.config_drive())
-        lab.wait_for(name, "active")
-        assert lab.ssh(name, "findmnt -no SOURCE /", user="debian").startswith("/dev/nbd0")
-        lab.ssh(name, f"sudo systemd-run bash -c {shlex.quote(WRITER)}", user="debian")
-        wait_for_lines(lab, name, "@synced", 1)
+def boot_from_clone(lab: MetalLab, image: Path, size_gib: int) -> tuple[str, str]:
+    """Boot a new machine from a clone of an image. Return the node's name and the volume's ID."""
+    name = lab.add_machine("--memory-mib=768")
+    lab.make_available(name)
+    image_id = json.loads(lab.command("image", "import", str(image), "--json"))["id"]
+    create = ("volume", "create", f"--size={size_gib}", f"--image={image_id}", name)
+    volume_id = lab.openstack(*create, "-fvalue", "-cid").strip()
+    status = ("volume", "show", volume_id, "-fvalue", "-cstatus")
+    until(lambda: lab.openstack(*status).strip() == "available", "the volume")
+    lab.openstack(
+        *("baremetal", "volume", "target", "create", f"--node={lab.node(name)['uuid']}"),
+        *("--type=nbd", "--boot-index=0", f"--volume-id={volume_id}"),
+    )
+    lab.provision(name, "active", configdrive=lab.config_drive())
+    lab.wait_for(name, "active")
+    return name, volume_id
 
-        kill(daemon := lab.pid("block"))
-        wait_for_exit(daemon)
-        wait_for_lines(lab, name, "@synced", 3)
 
-        attachments = ("--os-volume-api-version=3.54", "volume", "attachment")
-        attachment_id = lab.openstack(*attachments, "list", "-f", "value", "-c", "ID").strip()
-        lab.openstack(*attachments, "delete", attachment_id)
-        flavor = lab.openstack("flavor", "list", "-f", "value", "-c", "ID").split()[0]
-        server = ("--image=guest", f"--flavor={flavor}", "--network=private", "--wait", "other")
-        lab.openstack("server", "create", *server)
-        lab.openstack("server", "add", "volume", "other", volume_id)
-        until(lambda: lab.openstack(*status).strip() == "in-use", "the new attachment", 300)
-        synced = lab.serial_log(name).count("@synced")
-        wait_for_lines(lab, name, "@tick", 30)
-        assert lab.serial_log(name).count("@synced") == synced
+def test_machine_survives_a_killed_block_daemon_and_is_fenced(
+    lab: MetalLab, tmp_path: Path
+) -> None:
+    name, volume_id = boot_from_clone(lab, small_images.diskless_root(tmp_path), 1)
+    boot_id = lab.ssh(name, "echo before >/before && cat /proc/sys/kernel/random/boot_id")
+    kill(lab.pid("block"))
+    after = "echo after >/after && sync && cat /proc/sys/kernel/random/boot_id"
+    assert lab.ssh(name, after) == boot_id
+
+    def acknowledged_writes() -> int:
+        return lab.serial_log(name).count("written")
+
+    lab.ssh(name, f"setsid sh -c '{WRITER}' </dev/null >/dev/null 2>&1 &")
+    until(acknowledged_writes, "the first write")
+    (attachment,) = lab.call("GET", f"/volume/v3/volumes/{volume_id}")["volume"]["attachments"]
+    lab.openstack(
+        *("--os-volume-api-version=3.54", "volume", "attachment", "delete"),
+        attachment["attachment_id"],
+    )
+    uri, copies = lab.command("volume", "export", volume_id).strip(), []
+    writes, refusals = acknowledged_writes(), len(lab.serial_log(name))
+    for path in (tmp_path / "first.raw", tmp_path / "second.raw"):
+        run("qemu-img", "dd", "bs=1M", "count=64", "-f", "raw", f"if={uri}", f"of={path}")
+        copies.append(path.read_bytes())
+        until(lambda: "nbdkit" in lab.serial_log(name)[refusals:], "a refused reconnection")  # noqa: B023
+        refusals = len(lab.serial_log(name))
+    assert copies[0] == copies[1]
+    assert acknowledged_writes() == writes
+
+    run("e2fsck", "-p", "-E", "journal_only", path)
+    contents = [run("debugfs", "-R", f"cat /{file}", path) for file in ("before", "after", "lines")]
+    assert [text.strip() for text in contents[:2]] == ["before", "after"]
+    assert contents[2].count("x") >= writes
+    lab.provision(name, "deleted")
+    lab.wait_for(name, "available")
+
+
+def test_debian_boots_without_modules_for_the_ramdisk_kernel(lab: MetalLab) -> None:
+    name, _ = boot_from_clone(lab, debian_image.image(), 2)
+
+    def ssh(script: str) -> str:
+        return lab.ssh(name, script, user="debian").strip()
+
+    result = "/run/cloud-init/result.json"
+    status = json.loads(ssh(f"until [ -e {result} ]; do sleep 1; done; cat {result}"))["v1"]
+    assert "ConfigDrive" in status["datasource"]
+    assert status["errors"] == []
+    assert ssh("findmnt -no SOURCE /") == "/dev/nbd0p1"
+    assert int(ssh("findmnt --bytes -no SIZE /")) > 1800 << 20
+    assert ssh("sudo modprobe overlay && systemctl is-system-running --wait") == "running"
+    ssh("sudo systemd-run --on-active=1 systemctl poweroff")
+    until(lambda: lab.machines()[name]["power"] == "off", "a clean shutdown", 300)
