@@ -108,7 +108,7 @@ def _choice(name: str, values: tuple[str, ...], description: str) -> Callable[[A
 @click.option("--enroll", is_flag=True, help="Create the nodes instead of printing the commands.")
 @click.pass_context
 def start(
-    context: click.Context, data: Path, *, count: int | None, enroll: bool, **model: Any
+    context: click.Context, /, data: Path, *, count: int | None, enroll: bool, **model: Any
 ) -> None:
     """Create the lab, add machines to it, or resume it after a restart of the cloud.
 

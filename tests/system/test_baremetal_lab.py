@@ -9,14 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import debian_generic_image
+from tests.support import small_images
 from tests.support.engine_cloud import until
 from tests.support.metal_lab import BOOT_TIMEOUT_S, MetalLab, client_directory, metal_lab
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 MARKER = "data-of-the-previous-project"
-MARKER_SECTOR = 3_500_000  # Beyond the image, and far from both partition tables.
-WRITE_MARKER = f"sh -c 'echo {MARKER} | dd of=/dev/vda seek={MARKER_SECTOR} conv=fsync'"
+MARKER_SECTOR = 1_500_000  # Beyond the image, and far from both partition tables.
+WRITE_MARKER = f"echo {MARKER} | dd of=/dev/vda seek={MARKER_SECTOR} conv=fsync"
+SMALL_DISK = "--disk-gib=1"  # Cleaning reads the whole disk.
 WAIT = f"--wait={BOOT_TIMEOUT_S}"
 
 
@@ -41,11 +42,13 @@ def lab_processes(lab: MetalLab) -> str:
     ("driver", "firmware"), [("redfish", "bios"), ("ipmi", "bios"), ("redfish", "uefi")]
 )
 def test_node_is_inspected_deployed_and_erased(lab: MetalLab, driver: str, firmware: str) -> None:
-    image, user, sudo = "guest", "root", ""
+    image = "guest"
     if firmware == "uefi":
-        image, user, sudo = "debian", "debian", "sudo "
-        lab.command("image", "import", str(debian_generic_image.image()), "--name", image)
-    name = lab.add_machine(f"--driver={driver}", f"--firmware={firmware}", enroll=False)
+        image = "uefi-guest"
+        lab.command(
+            "image", "import", str(small_images.uefi_guest(lab.data.parent)), "--name", image
+        )
+    name = lab.add_machine(f"--driver={driver}", f"--firmware={firmware}", SMALL_DISK, enroll=False)
 
     def node(*arguments: str) -> str:
         return lab.openstack("baremetal", "node", *arguments)
@@ -54,22 +57,23 @@ def test_node_is_inspected_deployed_and_erased(lab: MetalLab, driver: str, firmw
     node("inspect", name, WAIT)
     inventory = json.loads(node("inventory", "save", name))["inventory"]
     assert inventory["boot"]["current_boot_mode"] == firmware
-    assert [disk["size"] for disk in inventory["disks"]] == [2 << 30]
-    shown = json.loads(node("show", name, "--format=json"))
-    assert shown["driver_info"][f"{driver}_password"] == "******"
-    assert 600 < shown["properties"]["memory_mb"] <= 768
+    assert [disk["size"] for disk in inventory["disks"]] == [1 << 30]
+    record = json.loads(node("show", name, "--format=json"))
+    assert record["driver_info"][f"{driver}_password"] == "******"
+    assert 600 < record["properties"]["memory_mb"] <= 768
     node("provide", name, WAIT)
     node("set", name, f"--instance-info=image_source={image}")
     node("deploy", name, f"--config-drive={json.dumps(lab.config_drive())}", WAIT)
-    lab.ssh(name, sudo + WRITE_MARKER, user=user)
+    lab.ssh(name, WRITE_MARKER)
     assert has_marker(lab, name)
 
     # An active machine that boots from the network must start its own system.
-    node("boot", "device", "set", name, "pxe", "--persistent")
-    node("reboot", name)
-    until(lambda: not lab.node(name)["target_power_state"], "the reboot")
-    lab.ssh(name, "true", user=user)
-    assert has_marker(lab, name)
+    if driver == "redfish":  # virtualbmc hides the disk from a machine that boots from the network.
+        node("boot", "device", "set", name, "pxe", "--persistent")
+        node("reboot", name)
+        until(lambda: not lab.node(name)["target_power_state"], "the reboot")
+        lab.ssh(name, "true")
+        assert has_marker(lab, name)
 
     node("undeploy", name, WAIT)
     assert not has_marker(lab, name)
@@ -87,12 +91,12 @@ def test_virtual_media_boots_the_ramdisk(lab: MetalLab) -> None:
 
 
 def test_server_occupies_a_node_until_it_is_cleaned(lab: MetalLab) -> None:
-    name = lab.add_machine()
+    name = lab.add_machine(SMALL_DISK)
     lab.patch(name, "/resource_class", "single")
     lab.make_available(name)
     resources = ("CUSTOM_SINGLE=1", "VCPU=0", "MEMORY_MB=0", "DISK_GB=0")
     properties = (f"--property=resources:{resource}" for resource in resources)
-    lab.openstack("flavor", "create", "metal", "--ram=768", "--disk=2", *properties)
+    lab.openstack("flavor", "create", "metal", "--ram=768", "--disk=1", *properties)
     lab.openstack("keypair", "create", "key", f"--public-key={lab.key}.pub")
     create = ("server", "create", "--flavor=metal", "--image=guest", "--network=lab", "--wait")
     lab.openstack(*create, "--key-name=key", "first")
