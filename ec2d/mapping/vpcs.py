@@ -103,11 +103,11 @@ async def default_subnet(cloud: Cloud) -> JsonObject:
 
 
 async def external_network(cloud: Cloud) -> str:
-    """Return the UUID of the external network. Raises Refused if there is none."""
+    """Return the UUID of the default external network, or else of the first, or raise Refused."""
     networks = await cloud.get(f"{NETWORK}/networks?router:external=true", "networks")
     if not networks:
         raise Refused("UnsupportedOperation", "the cloud has no external network")
-    return str(networks[0]["id"])
+    return str(max(networks, key=lambda network: bool(network.get("is_default")))["id"])
 
 
 async def router_of(cloud: Cloud, network_id: str) -> JsonObject | None:
