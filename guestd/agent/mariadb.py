@@ -116,11 +116,11 @@ def enforce_log_limit(client: Client, directory: Path, limit_bytes: int) -> None
     # The active file is still growing, and the oldest one may hold a single large transaction.
     if sum(sizes[name] for name in names[1:-1]) <= limit_bytes:
         return
-    while len(names) > 1 and sum(map(sizes.__getitem__, names)) > limit_bytes:
-        del names[0]
     client.query(f"KILL CONNECTION USER {_account(REPLICATION_USER, '%')}")
     client.query("DO sleep(0.1)")  # If a session outlasts this, the next call purges its file.
-    client.query(f"PURGE BINARY LOGS TO {quote(names[0])}")
+    # The server caches which file is in use, so PURGE would do nothing. Setting the limit clears
+    # that cache and purges the excess.
+    client.query(f"SET GLOBAL max_binlog_total_size = {limit_bytes:d}")
 
 
 class MariaDB(DatabaseEngine):

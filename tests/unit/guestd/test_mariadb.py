@@ -11,17 +11,17 @@ from guestd.agent.mariadb import enforce_log_limit
 
 
 @pytest.mark.parametrize(
-    ("sizes", "first_retained"),
+    ("sizes", "is_over_limit"),
     [
-        ([], None),
-        ([40, 40, 40, 40], None),
-        ([500, 40, 10], None),
-        ([40, 40, 40, 40, 10], "binlog.1000001"),
-        ([40, 500, 500], "binlog.1000001"),
+        ([], False),
+        ([40, 40, 40, 40], False),
+        ([500, 40, 10], False),
+        ([40, 40, 40, 40, 10], True),
+        ([40, 500, 500], True),
     ],
 )
 def test_replicas_are_disconnected_and_the_excess_is_purged(
-    tmp_path: Path, sizes: list[int], first_retained: str | None
+    tmp_path: Path, sizes: list[int], is_over_limit: bool
 ) -> None:
     for name in "binlog.index", "binlog.1000000.idx", "relay.1000000":
         (tmp_path / name).write_bytes(bytes(1000))
@@ -30,8 +30,8 @@ def test_replicas_are_disconnected_and_the_excess_is_purged(
     client = Mock()
     enforce_log_limit(client, tmp_path, 100)
     statements = [call.args[0] for call in client.query.call_args_list]
-    if first_retained is None:
+    if not is_over_limit:
         assert statements == []
     else:
         assert statements[0] == "KILL CONNECTION USER 'ringstack_replication'@'%'"
-        assert statements[-1] == f"PURGE BINARY LOGS TO '{first_retained}'"
+        assert statements[-1] == "SET GLOBAL max_binlog_total_size = 100"
