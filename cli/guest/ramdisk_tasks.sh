@@ -192,10 +192,10 @@ diskless() {
   (cd / && zcat diskless.cpio.gz | cpio -idu 2>/dev/null && rm diskless.cpio.gz)
   download key copy of=/run/key.psk
   # nbd-client does not support pre-shared keys. At shutdown, systemd spares a name with an "@".
-  (exec -a @nbdkit /usr/sbin/nbdkit -U /run/root.sock -P /run/nbdkit.pid --log=stderr \
+  (exec -a @nbdkit /usr/sbin/nbdkit -U /run/root.sock -P /run/nbdkit.pid \
     --filter=retry nbd hostname="$1" port="$2" export="$3" \
     tls=require tls-username="$4" tls-psk=/run/key.psk \
-    retries=$((RECONNECT_S / 2)) retry-delay=2 retry-exponential=false 2>/dev/console)
+    retries=$((RECONNECT_S / 2)) retry-delay=2 retry-exponential=false)
   modprobe nbd
   until timeout 60 /usr/sbin/nbd-client -u /run/root.sock /dev/nbd0 -b 512 -t $((2 * RECONNECT_S))
   do

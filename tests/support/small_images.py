@@ -16,6 +16,7 @@ DISKLESS_INIT = rb"""#!/bin/sh
 export PATH=/bin:/usr/sbin
 mkdir -p /dev/pts /root/.ssh
 mount -t devpts pts /dev/pts
+syslogd -O /dev/console
 modprobe isofs
 mount -t iso9660 -o ro "$(findfs LABEL=config-2)" /mnt
 grep -o 'ssh-ed25519 [^"\\]*' /mnt/openstack/latest/meta_data.json >/root/.ssh/authorized_keys

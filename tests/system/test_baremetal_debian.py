@@ -20,11 +20,9 @@ def test_debian_boots_from_its_disk_and_accepts_the_key(tmp_path: Path, firmware
     with metal_lab(tmp_path) as lab:
         options = ("--hardware=sata", f"--firmware={firmware}", "--disk-gib=2", "--memory-mib=768")
         name = lab.add_machine(*options)
-        lab.provision(name, "manage")
+        lab.patch(name, "/automated_clean", value=False)
+        lab.make_available(name)
         image_id = json.loads(lab.command("image", "import", str(image), "--json"))["id"]
-        lab.wait_for(name, "manageable")
-        lab.provision(name, "provide")
-        lab.wait_for(name, "available")
         lab.patch(name, "/instance_info/image_source", image_id)
         lab.provision(name, "active", configdrive=lab.config_drive())
         lab.wait_for(name, "active")

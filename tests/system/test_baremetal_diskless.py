@@ -27,6 +27,7 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MetalLab]:
 def boot_from_clone(lab: MetalLab, image: Path, size_gib: int) -> tuple[str, str]:
     """Boot a new machine from a clone of an image. Return the node's name and the volume's ID."""
     name = lab.add_machine("--memory-mib=768")
+    lab.patch(name, "/automated_clean", value=False)
     lab.make_available(name)
     image_id = json.loads(lab.command("image", "import", str(image), "--json"))["id"]
     create = ("volume", "create", f"--size={size_gib}", f"--image={image_id}", name)
@@ -47,7 +48,7 @@ def test_machine_survives_a_killed_block_daemon_and_is_fenced(
 ) -> None:
     name, volume_id = boot_from_clone(lab, small_images.diskless_root(tmp_path), 1)
     boot_id = lab.ssh(name, "echo before >/before && cat /proc/sys/kernel/random/boot_id")
-    kill(lab.pid("block"))
+    kill(lab.pid("blockd"))
     after = "echo after >/after && sync && cat /proc/sys/kernel/random/boot_id"
     assert lab.ssh(name, after) == boot_id
 
