@@ -81,7 +81,7 @@ PAGES: dict[tuple[str, str], PageHandler] = {
     ("POST", "/ring/{action}"): ring.ring_action,
     ("GET", "/nodes"): nodes.nodes,
     ("GET", "/machines"): bare_metal.nodes,
-    ("POST", "/machines"): bare_metal.enrol,
+    ("POST", "/machines"): bare_metal.enroll,
     ("GET", "/machines/new"): bare_metal.new_node,
     ("GET", "/machine/{machine}"): bare_metal.node,
     ("GET", "/machine/{machine}/history"): bare_metal.history,

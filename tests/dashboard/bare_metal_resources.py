@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 
-def enrol_node(post: Callable[..., object], name: str, number: int, label: str = "small") -> None:
-    """Enrol a node through the console. Its controller is never contacted."""
+def enroll_node(post: Callable[..., object], name: str, number: int, label: str = "small") -> None:
+    """Enroll a node through the console. Its controller is never contacted."""
     post(
         "/console/machines",
         name=name,

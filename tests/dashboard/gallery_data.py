@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from dashboard.pages.compute.stack_creation import EXAMPLE_TEXTS
-from tests.dashboard.bare_metal_resources import enrol_node
+from tests.dashboard.bare_metal_resources import enroll_node
 from tests.dashboard.cloud_resources import CloudResources
 from tests.dashboard.data_resources import create_in_cloud
 from tests.dashboard.test_compute_pages import wait_for_text
@@ -155,7 +155,7 @@ def create_resources(cloud: RunningCloud) -> None:
     create_infrastructure(resources)
     create_load_balancer(resources)
     for number in (1, 2, 3):
-        enrol_node(resources.post, f"rack1-node{number}", number)
+        enroll_node(resources.post, f"rack1-node{number}", number)
     resources.post("/console/machine/rack1-node2/maintenance", reason="Replacing a fan")
     create_in_cloud(resources, "orders", "s3://documents/reports/")
     create_identities(resources)

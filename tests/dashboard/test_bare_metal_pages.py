@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from tests.dashboard.bare_metal_resources import enrol_node
+from tests.dashboard.bare_metal_resources import enroll_node
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 
 def test_life_of_a_node(own_site: ConsoleHarness) -> None:
     admin, url = ConsoleUser(own_site), "/console/machine/rack1"
     assert "No bare-metal nodes yet" in admin.get("/console/machines").main
-    enrol_node(admin.post, "other", 1)
+    enroll_node(admin.post, "other", 1)
     page = admin.get("/console/machine/other")
     assert "https://192.0.2.1" in page.main
     assert "52:54:00:12:34:01" in page.main

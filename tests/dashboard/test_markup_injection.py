@@ -14,7 +14,7 @@ from urllib.parse import quote, urlencode, urlsplit
 import pytest
 
 from dashboard.routes import PAGES, find_route
-from tests.dashboard.bare_metal_resources import enrol_node
+from tests.dashboard.bare_metal_resources import enroll_node
 from tests.dashboard.browser import origin_of
 from tests.dashboard.cloud_resources import CloudResources, wait_until
 from tests.dashboard.data_resources import create_in_cloud
@@ -251,7 +251,7 @@ def test_no_page_executes_injected_markup(page: Any, cloud: RunningCloud) -> Non
     create_queues(resources)
     server = create_infrastructure(resources)
     create_load_balancer(resources)
-    enrol_node(resources.post, "rack1", 1, SHORT_PAYLOAD)
+    enroll_node(resources.post, "rack1", 1, SHORT_PAYLOAD)
     instance = create_in_cloud(resources, SHORT_PAYLOAD, LONG_PAYLOAD)
     # A failed instance's pages do not refresh themselves.
     action_path = f"/database/v1.0/{{own}}/instances/{instance}/action"

@@ -1,4 +1,4 @@
-"""The list of bare-metal nodes, the enrol form, and a node's tabs with their forms."""
+"""The list of bare-metal nodes, the enroll form, and a node's tabs with their forms."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def nodes(context: PageRequest) -> Response:
 
 
 async def new_node(context: PageRequest, message: str = "") -> Response:
-    """Render the enrol form."""
+    """Render the enroll form."""
     return await show(context, "new-machine.html", 400 if message else 200, message=message)
 
 
@@ -86,7 +86,7 @@ def _requested_node(context: PageRequest) -> Resource:
     return node
 
 
-async def enrol(context: PageRequest) -> Response:
+async def enroll(context: PageRequest) -> Response:
     """Create a node and its first port. If the port is rejected, delete the node again."""
 
     async def create() -> str:

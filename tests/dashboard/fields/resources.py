@@ -12,7 +12,7 @@ from computed.agent.loop import Agent, CommandLog
 from computed.contract import Capacity, HostReport
 from computed.service import Service as ComputeService
 from tests.dashboard.balancer_resources import change, upload_certificate
-from tests.dashboard.bare_metal_resources import enrol_node
+from tests.dashboard.bare_metal_resources import enroll_node
 from tests.dashboard.cloud_resources import TRANSITIONAL_STATUS
 from tests.dashboard.console_client import LoadedPage
 from tests.dashboard.data_resources import FakeEngines
@@ -38,7 +38,7 @@ class Resources:
             (directory / disk).mkdir()
         self._create_buckets()
         self._create_queues()
-        enrol_node(self._admin.post, "rack1", 1)
+        enroll_node(self._admin.post, "rack1", 1)
         self._post("/machine/rack1/add-port", mac="52:54:00:12:35:01")
         self._create_volumes()  # Advances the clock, which would expire the host's heartbeat.
         hypervisor = FakeHypervisor(self._site.env, Capacity(16, 4096, 100, "QEMU", 7, "host"))

@@ -28,7 +28,7 @@ class Ironic(GuestHarness):
         options: Any = {"who": who, "version": f"baremetal {version}", "prefix": "/baremetal/v1"}
         return self.call(method, path, body, **options)
 
-    def enrol(self, **fields: Any) -> str:
+    def enroll(self, **fields: Any) -> str:
         """Create an available node that is powered off, and return its path."""
         reply = self.send("POST /nodes", {"driver": "fake-hardware", **fields})
         assert reply.status == 201, reply
@@ -51,7 +51,7 @@ def add(path: str, value: object) -> list[dict[str, object]]:
 
 
 def test_passwords_are_sealed_and_survive_other_patches(cloud: Ironic) -> None:
-    path = cloud.enrol(driver_info={"ipmi_password": "hunter2"})
+    path = cloud.enroll(driver_info={"ipmi_password": "hunter2"})
     reply = cloud.send(f"PATCH {path}", add("/driver_info/ipmi_address", "bmc"))
     assert reply.body["driver_info"] == {"ipmi_password": "******", "ipmi_address": "bmc"}
     row = cloud.transact(lambda db: rows.by_id(db, tables.node, reply.body["uuid"]))
@@ -64,8 +64,8 @@ def test_passwords_are_sealed_and_survive_other_patches(cloud: Ironic) -> None:
 
 @pytest.mark.parametrize(("holder", "deploy_status"), [("owner", 202), ("lessee", 403)])
 def test_rights_of_a_projects_member(cloud: Ironic, holder: str, deploy_status: int) -> None:
-    path = cloud.enrol(driver_info={"ipmi_address": "bmc.test"}, **{holder: PROJECTS["demo"]})
-    hidden = cloud.enrol()
+    path = cloud.enroll(driver_info={"ipmi_address": "bmc.test"}, **{holder: PROJECTS["demo"]})
+    hidden = cloud.enroll()
     listed = cloud.send("GET /nodes/detail", who="demo")
     assert path.rpartition("/")[2] in {node["uuid"] for node in listed.body["nodes"]}
     assert hidden.rpartition("/")[2] not in listed.raw.decode()
@@ -85,8 +85,8 @@ def test_rights_of_a_projects_member(cloud: Ironic, holder: str, deploy_status: 
 
 
 def test_allocations_take_only_the_projects_nodes_and_end_with_it(cloud: Ironic) -> None:
-    cloud.enrol(resource_class="big")
-    leased = cloud.enrol(resource_class="big", lessee=PROJECTS["demo"])
+    cloud.enroll(resource_class="big")
+    leased = cloud.enroll(resource_class="big", lessee=PROJECTS["demo"])
     for state in ("active", "error"):
         created = cloud.send("POST /allocations", {"resource_class": "big"}, who="demo").body
         assert cloud.send(f"GET /allocations/{created['uuid']}").body["state"] == state
