@@ -68,7 +68,8 @@ def test_node_is_inspected_deployed_and_erased(lab: MetalLab, driver: str, firmw
     assert has_marker(lab, name)
 
     # An active machine that boots from the network must start its own system.
-    if driver == "redfish":  # virtualbmc hides the disk from a machine that boots from the network.
+    # virtualbmc hides the disk then, and OVMF tries other network protocols for three minutes.
+    if (driver, firmware) == ("redfish", "bios"):
         node("boot", "device", "set", name, "pxe", "--persistent")
         node("reboot", name)
         until(lambda: not lab.node(name)["target_power_state"], "the reboot")
