@@ -34,6 +34,7 @@ RAMDISK_IMAGE, RAMDISK_FORMAT = "baremetal-deploy-ramdisk", "ari"
 # A diskless system inherits these. Renaming or reconfiguring its interface would cut off its root.
 KERNEL_OPTIONS = (
     "console=tty0 console=ttyS0,115200 quiet panic=30 net.ifnames=0 network-config=disabled"
+    " systemd.firstboot=off"  # Otherwise a new system waits for input on the console.
 )
 CHECKSUM_ALGORITHMS = {32: "md5", 64: "sha256", 128: "sha512"}  # By length in hex digits.
 

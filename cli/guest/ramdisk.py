@@ -55,7 +55,7 @@ MODULES = (
     *("drivers/block/nbd", "drivers/block/loop", "drivers/acpi/button", "drivers/input/evdev"),
     *("fs/btrfs/", "fs/isofs/", "fs/autofs/", "fs/overlayfs/", "fs/fuse/", "drivers/md/dm-mod"),
     *("net/netfilter/", "net/ipv4/", "net/ipv6/", "net/bridge/", "net/8021q/"),
-    *("drivers/net/veth", "drivers/net/tun"),
+    *("drivers/net/veth", "drivers/net/tun", "fs/binfmt_misc", "fs/configfs/"),
 )
 FIRMWARE = Path("/lib/firmware")
 
