@@ -196,7 +196,8 @@ def _port(rows: Rows, row: PortRow) -> Port:
         migrating_to=row["migrating_to"],
         former_hosts=tuple(row["former_hosts"].split()),
         billed_project_id=rows.billed_projects.get(row["id"], ""),
-        is_bare_metal=row["vnic_type"] == BARE_METAL,
+        # Any project can create an unbound port of this type, which must not enable network boot.
+        is_bare_metal=row["vnic_type"] == BARE_METAL and bool(row["host"]),
     )
 
 

@@ -37,6 +37,7 @@ from networkd.plan import (
     router_advertisements,
     router_claims,
     stale_ports,
+    uplink_spoofing,
     values,
 )
 from networkd.plan import nat as nat_rules
@@ -277,6 +278,7 @@ class PlanBuilder:
                 self.host_config.conntrack_max,
                 self.router_ports,
             ),
+            *uplink_spoofing.tables(self.networks.values(), self.guests.values(), self.listeners),
             *stale_ports.uplink_tables(self.networks.values(), self.state.host),
         )
 

@@ -17,6 +17,7 @@ from networkd.agent import boot_relay
 from networkd.contract import tap_name
 from networkd.plan.host_config import HostConfig
 from networkd.plan.metadata_ports import MetadataPorts
+from networkd.plan.names import bridge_veth
 from networkd.plan.state import plan
 from tests.support.network_harness import NetworkHarness
 from tests.support.network_ports import in_transaction
@@ -51,6 +52,32 @@ def test_a_machine_gets_dhcp_and_boot_options_but_no_tap(site: NetworkHarness) -
     assert index.owner(network["id"], machine) is None
     in_transaction(site, lambda api, db, _: api.machines.delete(db, port_id))
     assert not site.list("port", who="admin")
+
+
+def _bound_port(site: NetworkHarness, network_id: str) -> Any:
+    binding: dict[str, Any] = {"binding:host_id": "node1", "device_owner": "compute:nova"}
+    return site.make("port", who="admin", network_id=network_id, device_id="server", **binding)
+
+
+def test_a_projects_unbound_port_does_not_enable_network_boot(site: NetworkHarness) -> None:
+    network_id = _flat_network(site)["id"]
+    _bound_port(site, network_id)
+    vnic_type: dict[str, Any] = {"binding:vnic_type": "baremetal"}
+    site.make("port", network_id=network_id, **vnic_type)
+    planned = plan(site.state("node1"), HostConfig("rs-12345678"))
+    assert "enable-tftp" not in planned.services[network_id].config
+    assert not any(listener.boot_addresses for listener in planned.listeners.values())
+
+
+def test_a_machine_cannot_request_metadata_from_a_guests_address(site: NetworkHarness) -> None:
+    address = _bound_port(site, _flat_network(site)["id"])["fixed_ips"][0]["ip_address"]
+    planned = plan(site.state("node1"), HostConfig("rs-12345678"))
+    (dhcp_port_id,) = planned.listeners
+    rule = (
+        f'oifname "{bridge_veth(dhcp_port_id)}" iifname != "tap*" ip daddr 169.254.169.254/32 '
+        f"ip saddr {address}/32 drop"
+    )
+    assert any(rule in table.text for table in planned.spaces["rs-12345678"].tables)
 
 
 def test_a_vif_has_the_mac_of_the_machine_only_while_bound(site: NetworkHarness) -> None:
