@@ -73,21 +73,29 @@ class ComputeDriver:
     async def candidates(
         self, db: Connection, project_id: str, resource_class: str
     ) -> list[Candidate]:
-        # An owner or lessee can power off and undeploy a node, so no other project gets the node.
+        # An owner or lessee can rebuild a node and read its config drive. An owner also chooses
+        # the lessee, so a lease alone must not attract a project's servers.
         columns = tables.node.c
-        is_public = columns.owner.is_(None) & columns.lessee.is_(None)
-        is_usable = is_public | (sa.func.coalesce(columns.lessee, columns.owner) == project_id)
-        query = sa.select(tables.node).where(is_usable, columns.resource_class.is_not(None))
+        query = sa.select(tables.node).where(
+            columns.resource_class.is_not(None),
+            *(
+                holder.is_(None) | (holder == project_id)
+                for holder in (columns.owner, columns.lessee)
+            ),
+        )
         traits: dict[str, set[str]] = {}
         for row in await rows.fetch_all(db, sa.select(tables.trait)):
             traits.setdefault(row["node_id"], set()).add(row["trait"])
-        with_targets = set(await rows.fetch_values(db, sa.select(TARGETS.c.node_id)))
+        # A former lessee may have left these, and a VIF sets the machine's DHCP options.
+        with_vifs = sa.select(tables.port.c.node_id).where(tables.port.c.vif_id.is_not(None))
+        leftovers = dict.fromkeys(await rows.fetch_values(db, with_vifs), "the node has a VIF")
+        with_targets = await rows.fetch_values(db, sa.select(TARGETS.c.node_id))
+        leftovers |= dict.fromkeys(with_targets, "the node has a volume target")
         return [
             Candidate(
                 node["id"],
                 frozenset(traits.get(node["id"], ())),
-                providers.obstacle_of(node)
-                or ("the node has a volume target" if node["id"] in with_targets else ""),
+                providers.obstacle_of(node) or leftovers.get(node["id"], ""),
             )
             for node in await rows.fetch_all(db, query.order_by(columns.id))
             if providers.class_of(node) == resource_class

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from blockd.nbd.export import derive_secret
 from core.api.context import RequestContext
-from core.auth.service_token import on_behalf
+from core.auth.service_token import is_service, on_behalf
 from core.errors import Conflict, NotFound, Refused
 from core.sql import rows
 from core.sql.database import Connection
@@ -78,6 +78,23 @@ async def authorize(
         Conflict: The target is in use.
     """
     await check_detached(db, service, target)
+    return await _authorize_volume(db, service, context, target)
+
+
+async def authorize_deployment(
+    db: Connection, service: Service, context: RequestContext, node_id: str
+) -> None:
+    """Raise Refused unless the caller may attach a node's root volume, if the node has one.
+
+    Another project may have created the target: the owner, the lessee or a former lessee.
+    """
+    if not is_service(context.identity) and (target := await _root_target(db, node_id)):
+        await _authorize_volume(db, service, context, target)
+
+
+async def _authorize_volume(
+    db: Connection, service: Service, context: RequestContext, target: VolumeTargetRow
+) -> str | None:
     if target["volume_type"] != VOLUME_TYPE:
         return None
     try:

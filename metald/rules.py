@@ -2,6 +2,7 @@
 
 As in the other services, the `admin` role applies to the whole cloud in any scope. A controller's
 address makes the cloud connect to it, so only administrators read or write `driver_info`.
+Virtual media make the controller fetch a URL from the management network, so projects attach none.
 """
 
 from core.auth.policy import PolicyFile, Rule
@@ -25,7 +26,7 @@ CHECKS = {
         driver:vendor_passthru chassis:create chassis:delete deploy_template:create
         deploy_template:update deploy_template:delete""",
     SYSTEM_MEMBER: """node:update:owner node:update:conductor_group node:update_owner_provisioned
-        node:set_indicator_state chassis:update allocation:create_restricted""",
+        node:set_indicator_state node:vmedia:attach chassis:update allocation:create_restricted""",
     SYSTEM_READER: """node:list_all port:list_all volume:list_all allocation:list_all chassis:get
         conductor:get driver:get driver:get_properties driver:get_raid_logical_disk_properties
         deploy_template:get shards:get node:get:driver_internal_info
@@ -43,7 +44,7 @@ CHECKS = {
         node:get_console node:set_console_state""",
     OWNER_OR_LESSEE_MANAGER: """node:update_instance_info node:update:instance_uuid node:validate
         node:set_maintenance node:clear_maintenance node:set_provision_state node:vif:attach
-        node:vif:detach node:vmedia:attach node:vmedia:detach volume:update""",
+        node:vif:detach node:vmedia:detach volume:update""",
     OWNER_MANAGER: """node:get_boot_device node:set_boot_device node:inject_nmi node:traits:set
         node:traits:delete port:create port:update port:delete portgroup:create portgroup:update
         portgroup:delete""",

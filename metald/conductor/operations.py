@@ -26,7 +26,7 @@ from metald.conductor.records import (
     update_node,
     with_driver_info,
 )
-from metald.diskless import is_diskless
+from metald.diskless import authorize_deployment, is_diskless
 from metald.drivers.catalog import DRIVERS, INTERFACES
 from metald.drivers.controller import unsupported
 from metald.drivers.redfish import MEDIA_TYPES
@@ -149,8 +149,10 @@ async def provision(
         operation["step"] = _erase_step(clean_steps or [])
     elif verb == "inspect":
         changes |= {"inspection_started_us": service.now_us(), "inspection_finished_us": None}
-    elif transition.state == states.DEPLOYING and await _needs_image(db, node):
-        operation |= await instance.authorize_image(service, db, context, node)
+    elif transition.state == states.DEPLOYING:
+        await authorize_deployment(db, service, context, node["id"])
+        if await _needs_image(db, node):
+            operation |= await instance.authorize_image(service, db, context, node)
     if config_drive:
         changes["config_drive"] = instance.seal_config_drive(service, node, config_drive)
     if transition.state in states.PHASES:

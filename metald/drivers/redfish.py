@@ -22,6 +22,7 @@ SOURCES = {"pxe": "Pxe", "disk": "Hdd", "cdrom": "Cd", "bios": "BiosSetup"}
 MODES = {"bios": "Legacy", "uefi": "UEFI"}
 MEDIA_TYPES = {"cdrom": {"CD", "DVD"}, "disk": {"USBStick"}, "floppy": {"Floppy"}}
 TIMEOUTS = {"connect_timeout": 5, "read_timeout": 30, "server_side_retries": 1}
+MALFORMED_RESPONSE_ERRORS = (ValueError, AttributeError, TypeError, LookupError, RecursionError)
 # A separate pool, so that unreachable controllers cannot occupy the threads of other services.
 THREADS = ThreadPoolExecutor(8, "redfish")
 
@@ -126,6 +127,6 @@ class Redfish(Controller):
             message = f"Redfish connection failed: {without_host(str(error), self._host)[:500]}"
             raise Unavailable("ControllerFailed", message) from None
         # sushy does not wrap the errors that a malformed response causes.
-        except (sushy.exceptions.SushyError, OSError, ValueError, AttributeError) as error:
+        except (sushy.exceptions.SushyError, OSError, *MALFORMED_RESPONSE_ERRORS) as error:
             message = f"Redfish request failed: {without_host(str(error), self._host)[:500]}"
             raise Refused("ControllerFailed", message) from None

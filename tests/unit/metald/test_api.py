@@ -78,6 +78,7 @@ def test_rights_of_a_projects_member(cloud: Ironic, holder: str, deploy_status: 
         (f"PATCH {path}", add("/automated_clean", value=False), 403),
         (f"PATCH {path}", add("/owner", "x"), 403),
         (f"DELETE {path}", None, 403),
+        (f"POST {path}/vmedia", {"device_type": "cdrom", "image_url": "http://10.0.0.1/"}, 403),
         (f"PUT {path}/states/power", {"target": "power on"}, 202),
         (f"PUT {path}/states/provision", {"target": "active"}, deploy_status),
     ):

@@ -321,3 +321,26 @@ def test_a_project_cannot_name_the_volume_of_another(cloud: MetalHarness) -> Non
     target: Any = {"volume_type": "nbd", "volume_id": volume_id, "attachment_id": None}
     with pytest.raises(Refused, match="could not be found"):
         cloud.transact(lambda db: diskless.authorize(db, cloud.metal, cloud.volumes.demo, target))
+
+
+@pytest.mark.long
+def test_a_project_cannot_boot_the_volume_of_an_earlier_holder(cloud: MetalHarness) -> None:
+    reply = cloud.admin("POST", "/volumes", {"volume": {"size": 1}}, prefix="/volume/v3")
+    cloud.run_until_idle()
+    target = {"node_uuid": cloud.node_id, "volume_type": "nbd", "boot_index": 0}
+    cloud.ironic("POST", "/volume/targets", target | {"volume_id": reply.body["volume"]["id"]})
+    cloud.change_node(owner=PROJECTS["demo"])
+    path = f"/nodes/{cloud.node_id}/states/provision"
+    reply = cloud.request("PUT", path, {"target": "active"}, who="demo")
+    assert (reply.status, b"could not be found" in reply.raw) == (400, True)
+
+
+@pytest.mark.long
+def test_a_server_avoids_nodes_that_another_project_controls(cloud: MetalHarness) -> None:
+    cloud.change_node(owner="another", lessee=PROJECTS["demo"])
+    assert "no node has the resource class" in cloud.boot(flavorRef="metal")["fault"]["message"]
+    cloud.change_node(owner=None)
+    cloud.ironic("POST", f"/nodes/{cloud.node_id}/vifs", {"id": "earlier"})
+    assert "has a VIF" in cloud.boot(flavorRef="metal")["fault"]["message"]
+    cloud.ironic("DELETE", f"/nodes/{cloud.node_id}/vifs/earlier")
+    assert cloud.boot(flavorRef="metal")["status"] == "ACTIVE"
