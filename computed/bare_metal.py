@@ -54,6 +54,10 @@ class BareMetalDriver(Protocol):
         """Return the state of the server's node, or None if the node has released the server."""
         ...
 
+    async def check_rebuild(self, db: Connection, server: ServerRow) -> None:
+        """Raise Conflict if the server's node is protected, in maintenance or released."""
+        ...
+
     async def deploy(
         self, db: Connection, server: ServerRow, root: DiskRow | None, config_drive: bytes
     ) -> None:

@@ -13,6 +13,7 @@ from computed import states as server_states
 from computed.bare_metal import Candidate, NodeStatus
 from computed.contract import RUNNING, STOPPED
 from computed.db import servers
+from computed.errors import conflict
 from computed.service import Service as ComputeService
 from computed.tables.server import DiskRow, ServerRow
 from core.api.context import RequestContext
@@ -116,6 +117,15 @@ class ComputeDriver:
         is_busy = is_locked(node) or node["provision_state"] in states.WAITS
         is_deployed = node["provision_state"] == states.ACTIVE
         return NodeStatus(is_busy, is_deployed, node["last_error"] or "")
+
+    async def check_rebuild(self, db: Connection, server: ServerRow) -> None:
+        if (node := await _find_node(db, server)) is None:
+            reason = "no longer belongs to it"
+        elif node["protected"] or node["maintenance"]:
+            reason = "is protected" if node["protected"] else "is in maintenance"
+        else:
+            return
+        raise conflict(f"Cannot 'rebuild' instance {server['id']}: its bare-metal node {reason}.")
 
     async def deploy(
         self, db: Connection, server: ServerRow, root: DiskRow | None, config_drive: bytes

@@ -27,6 +27,7 @@ from computed.db.servers import ActionStart
 from computed.fault import not_implemented
 from computed.guest import drive_secrets, image_properties
 from computed.jobs import images, move, rescue_rebuild
+from computed.jobs.bare_metal import driver_of
 from computed.jobs.devices import rename_ports
 from computed.rules import API
 from computed.schemas import NULL_AS_EMPTY, IntegerOrMinusOne, NoArguments, NonEmptyText
@@ -241,6 +242,8 @@ class ServerActions(Resource):
             row = await get_unlocked_server(db, call)
             servers.check_state(row, "rebuild")
             servers.check_on_host(row)
+            if is_bare_metal(row["flavor"]):
+                await driver_of(self._service).check_rebuild(db, row)
             image = await create_request.get_disk_image(db, self._service, call, fields["imageRef"])
             has_local_root = bool(row["image_id"])  # Otherwise it boots from a user's volume.
             create_request.check_size(image, row["flavor"], local=has_local_root)

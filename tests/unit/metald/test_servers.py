@@ -344,3 +344,14 @@ def test_a_server_avoids_nodes_that_another_project_controls(cloud: MetalHarness
     assert "has a VIF" in cloud.boot(flavorRef="metal")["fault"]["message"]
     cloud.ironic("DELETE", f"/nodes/{cloud.node_id}/vifs/earlier")
     assert cloud.boot(flavorRef="metal")["status"] == "ACTIVE"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("flag", ["protected", "maintenance"])
+def test_refused_rebuild_leaves_the_root_volume_alone(cloud: MetalHarness, flag: str) -> None:
+    server = cloud.boot(flavorRef="metal", imageRef=None, block_device_mapping_v2=[BOOT_VOLUME])
+    export = cloud.export()
+    cloud.change_node(**{flag: True})
+    reply = cloud.act(server["id"], "rebuild", {"imageRef": IMAGE})
+    assert (reply.status, flag.encode() in reply.raw) == (409, True)
+    assert (cloud.status(server["id"]), cloud.export()) == ("ACTIVE", export)
