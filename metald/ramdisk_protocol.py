@@ -187,7 +187,10 @@ def root_disk(
 
     Without hints, return the smallest disk that has 4 GiB and `required_bytes`, else the largest.
     """
-    disks: list[dict[str, Any]] = inventory["disks"]
+    # Device names can change between boots, and a rebuild must not move to a data disk.
+    disks: list[dict[str, Any]] = sorted(
+        inventory["disks"], key=lambda disk: (disk.get("by_path") or "", disk.get("serial") or "")
+    )
     if not hints:
         if not disks:
             raise Refused("NoDisk", "No suitable device was found: the machine reported no disk.")

@@ -79,3 +79,15 @@ def test_error_reason_is_bounded_and_printable() -> None:
 def test_command_line_rejects_extra_arguments() -> None:
     with pytest.raises(Refused):
         protocol.kernel_command_line("http://10.0.0.1/t init=/bin/sh", "52:54:00:00:00:01")
+
+
+@pytest.mark.parametrize("hints", [None, {"size": 100}])
+@pytest.mark.parametrize("serials", [("S1", "S2"), ("S2", "S1")])
+def test_root_disk_does_not_depend_on_device_names(
+    hints: dict[str, Any] | None, serials: tuple[str, str]
+) -> None:
+    disks = [
+        INVENTORY["disks"][0] | {"name": name, "serial": serial}
+        for name, serial in zip(("/dev/sda", "/dev/sdb"), serials, strict=True)
+    ]
+    assert protocol.root_disk({"disks": disks}, hints)["serial"] == "S1"
