@@ -67,6 +67,7 @@ async def poll(
             changes["properties"] = node["properties"] | protocol.node_properties(inventory, hints)
             task = protocol.WAIT
         elif state == states.CLEAN_WAIT:
+            await _check_disk_count(db, node, inventory)
             changes["clean_step"] = {"interface": "deploy", "step": operation["step"], "args": {}}
             task = protocol.erase_task(metadata_only=operation["step"] == ERASE_METADATA)
         else:
@@ -114,6 +115,18 @@ async def report(service: Service, db: Connection, node: NodeRow, result: protoc
 async def _resume(service: Service, db: Connection, node: NodeRow) -> None:
     changes: Partial[NodeRow] = {"operation": node["operation"] | {"is_done": True}}
     await enter(service, db, node, states.WAITS[node["provision_state"]], changes)
+
+
+async def _check_disk_count(db: Connection, node: NodeRow, inventory: protocol.Inventory) -> None:
+    """Raise Refused if an inspected disk is missing, because its data would survive the erase."""
+    inspection = await rows.first_by(db, tables.inventory, node_id=node["id"])
+    expected = len(inspection["inventory"]["disks"]) if inspection else 0
+    if len(inventory["disks"]) < expected:
+        raise Refused(
+            "MissingDisk",
+            f"The ramdisk found {len(inventory['disks'])} of the {expected} disks in the node's "
+            "inventory. If a disk was removed, inspect the node again.",
+        )
 
 
 async def _store_inventory(

@@ -189,3 +189,15 @@ def test_masked_password_retains_the_secret(cloud: ConductorHarness) -> None:
         assert "hunter2" not in str(cloud.node)
         sealed = cloud.node["driver_secrets"]["redfish_password"]
         assert cloud.metal.unseal(cloud.node_id, sealed) == "hunter2"
+
+
+def test_cleaning_fails_if_an_inspected_disk_is_missing(cloud: ConductorHarness) -> None:
+    cloud.update(provision_state=states.MANAGEABLE)
+    cloud.perform("inspect")
+    cloud.start("provide")
+    cloud.machine.is_silent = True
+    cloud.settle(states.CLEAN_WAIT)
+    inventory = cloud.machine.inventory() | {"disks": []}
+    cloud.change(lambda db, node: ramdisk.poll(cloud.metal, db, node, inventory))
+    assert cloud.node["provision_state"] == states.CLEAN_FAILED
+    assert "0 of the 1 disks" in str(cloud.node["last_error"])
