@@ -15,6 +15,7 @@ from core.errors import NotFound, Refused
 from core.jobs.worker import Reschedule
 from core.json_types import JsonObject
 from core.sql.database import Connection
+from metald.conductor.machine import capabilities_of
 from metald.conductor.records import update_node
 from metald.ramdisk_protocol import CHECKSUM_ALGORITHMS
 from metald.service import Service
@@ -28,10 +29,25 @@ DOCUMENTS = {
     "user_data": "user_data",
 }
 IMPORT_POLL_S = 2
+# Ironic's keys of `instance_info` that change a deployment, and are not implemented.
+UNSUPPORTED_KEYS = (
+    *("preserve_ephemeral", "ephemeral_gb", "swap_mb", "configdrive", "boot_iso"),
+    *("kernel_append_params", "deploy_interface"),
+)
 
 
 def _invalid(message: str) -> Refused:
     return Refused("InvalidParameter", message)
+
+
+def check_supported(node: NodeRow) -> None:
+    """Raise Refused if `instance_info` requests a feature that a deployment would ignore."""
+    instance_info = node["instance_info"]
+    options = {key: instance_info.get(key) for key in UNSUPPORTED_KEYS}
+    options["secure_boot"] = capabilities_of(instance_info).get("secure_boot")
+    for key, value in options.items():
+        if value and str(value).lower() not in {"0", "false"}:
+            raise _invalid(f"{key} in instance_info is not supported. Remove it.")
 
 
 def image_request(node: NodeRow) -> JsonObject:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TypeVar
 
 from core.errors import Refused, Unavailable
 from core.jobs.attempt import confirm
+from core.json_types import JsonObject
 from metald import states
 from metald.drivers.catalog import DRIVERS, VIRTUAL_MEDIA
 from metald.drivers.controller import Controller
@@ -28,15 +30,21 @@ def controller_of(service: Service, node: NodeRow) -> Controller:
     return DRIVERS[node["driver"]].controller(node["driver_info"] | passwords)
 
 
+def capabilities_of(source: JsonObject) -> JsonObject:
+    """Return `capabilities`, which is an object, a JSON text or a list such as `a:1,b:2`."""
+    capabilities = source.get("capabilities")
+    if isinstance(capabilities, str):
+        try:
+            capabilities = json.loads(capabilities)
+        except (ValueError, RecursionError):
+            return dict(item.strip().partition(":")[::2] for item in capabilities.split(","))
+    return capabilities if isinstance(capabilities, dict) else {}
+
+
 def boot_mode(node: NodeRow) -> str | None:
     """Return the boot mode of the instance's or the node's capabilities, or else the last seen."""
     for source in node["instance_info"], node["properties"]:
-        capabilities = source.get("capabilities")
-        if isinstance(capabilities, str):
-            capabilities = dict(
-                item.strip().partition(":")[::2] for item in capabilities.split(",")
-            )
-        if isinstance(capabilities, dict) and (mode := capabilities.get("boot_mode")):
+        if mode := capabilities_of(source).get("boot_mode"):
             if mode not in ("bios", "uefi"):
                 raise Refused("InvalidParameter", "The capability boot_mode must be bios or uefi.")
             return str(mode)

@@ -220,8 +220,10 @@ async def _validate_interface(
             controller_of(service, node)
         elif name == "boot":
             boot_mode(node)
-        elif name == "deploy" and await _needs_image(db, node):
-            instance.image_request(node)
+        elif name == "deploy" and implementation != "fake":
+            instance.check_supported(node)
+            if await _needs_image(db, node):
+                instance.image_request(node)
     except Refused as error:
         return {"result": False, "reason": error.message}
     if implementation in {"agent", "direct"} and not await rows.first_by(

@@ -201,3 +201,16 @@ def test_cleaning_fails_if_an_inspected_disk_is_missing(cloud: ConductorHarness)
     cloud.change(lambda db, node: ramdisk.poll(cloud.metal, db, node, inventory))
     assert cloud.node["provision_state"] == states.CLEAN_FAILED
     assert "0 of the 1 disks" in str(cloud.node["last_error"])
+
+
+def test_unsupported_instance_info_prevents_a_rebuild(cloud: ConductorHarness) -> None:
+    cases: dict[str, dict[str, Any]] = {
+        "preserve_ephemeral": {"preserve_ephemeral": True},
+        "swap_mb": {"swap_mb": "512", "preserve_ephemeral": "False"},
+        "secure_boot": {"capabilities": '{"secure_boot": "true"}'},
+    }
+    for name, options in cases.items():
+        instance_info = {"image_source": cloud.image_id, **options}
+        cloud.update(provision_state=states.ACTIVE, instance_info=instance_info)
+        with pytest.raises(Refused, match=name):
+            cloud.start("rebuild")
