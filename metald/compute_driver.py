@@ -14,6 +14,7 @@ from computed.bare_metal import Candidate, NodeStatus
 from computed.contract import RUNNING, STOPPED
 from computed.db import servers
 from computed.errors import conflict
+from computed.guest import image_properties
 from computed.service import Service as ComputeService
 from computed.tables.server import DiskRow, ServerRow
 from core.api.context import RequestContext
@@ -159,7 +160,7 @@ class ComputeDriver:
         service, node = self._service, await _find_node(db, server)
         if node is None:
             return
-        if is_locked(node):
+        if node["provision_state"] in states.PHASES:
             raise Refused("NodeBusy", f"Node {node['id']} is busy.")
         if ("deleted", node["provision_state"]) in states.TRANSITIONS:
             await operations.provision(service, db, self._context, node, "deleted")
@@ -174,4 +175,6 @@ class ComputeDriver:
         starts = states.POWER_RESULTS[target] == states.POWER_ON
         if starts and node["provision_state"] != states.ACTIVE:
             raise Refused("NotDeployed", "The node is not deployed. Rebuild or delete the server.")
-        await operations.set_power(self._service, db, self._context, node, target)
+        is_soft = target in {states.SOFT_POWER_OFF, states.SOFT_REBOOT}
+        timeout_s = max(1, image_properties.shutdown_timeout_s(server)) if is_soft else None
+        await operations.set_power(self._service, db, self._context, node, target, timeout_s)

@@ -127,7 +127,7 @@ async def provision(
 ) -> None:
     """Apply a provisioning verb, and queue the job of the new state.
 
-    A transition waits for a power action in progress.
+    A tear-down cancels a power action in progress. Other transitions wait for it.
 
     Raises:
         Refused: The state does not allow the verb, or the node or a parameter is invalid.

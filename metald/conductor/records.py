@@ -7,7 +7,7 @@ from typing import Any, cast, get_type_hints
 import sqlalchemy as sa
 
 from core.errors import Conflict, NotFound, Refused
-from core.jobs.queue import Job, Requester
+from core.jobs.queue import SECOND_US, Job, Requester
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, after_commit
@@ -166,6 +166,9 @@ async def enter(
         "provision_updated_us": service.now_us(),
         "reservation": service.node if state in states.PHASES else None,
     }
+    if state == states.DELETING:  # The tear-down powers the machine off anyway.
+        await JOBS.end_for(db, node["id"], POWER)
+        values["target_power_state"] = None
     if state not in states.WAITS:
         values |= {"token": "", "token_digest": ""}
     if state not in states.TRANSIENT:
@@ -178,8 +181,11 @@ async def enter(
     node = await update_node(service, db, node, {**values, **changes})
     await add_event(service, db, node, "provisioning", event)
     if state in states.PHASES:
-        job = _job(service, node, TRANSITION)
-        await JOBS.add(db, job._replace(deadline_s=states.PHASES[state].deadline_s))
+        job, deadline_s = _job(service, node, TRANSITION), states.PHASES[state].deadline_s
+        # The job waits for a power action, which must not use up its time limit.
+        if power_job := await rows.first_by(db, JOBS.table, subject_id=node["id"], kind=POWER):
+            deadline_s += max(0, power_job["deadline_us"] - job.now_us) // SECOND_US
+        await JOBS.add(db, job._replace(deadline_s=deadline_s))
         after_commit(db, "baremetal", service.wake)
     elif state in states.WAITS:
         delay_s = states.PHASES[states.WAITS[state]].wait_s

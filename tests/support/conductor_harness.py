@@ -82,6 +82,8 @@ def _controller_class(machine: ModelMachine) -> type[Controller]:
             return states.POWER_ON if machine.running else states.POWER_OFF
 
         async def set_power(self, target: str) -> None:
+            if target == states.SOFT_POWER_OFF:  # The model ignores the power button.
+                return
             machine.running = machine.boot_device if target == states.POWER_ON else None
             machine.token = machine.task = None
 

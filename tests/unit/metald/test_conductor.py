@@ -214,3 +214,24 @@ def test_unsupported_instance_info_prevents_a_rebuild(cloud: ConductorHarness) -
         cloud.update(provision_state=states.ACTIVE, instance_info=instance_info)
         with pytest.raises(Refused, match=name):
             cloud.start("rebuild")
+
+
+@pytest.mark.parametrize(
+    ("source", "verb", "result"),
+    [
+        (states.ACTIVE, "deleted", states.AVAILABLE),
+        (states.MANAGEABLE, "inspect", states.MANAGEABLE),
+    ],
+)
+def test_ignored_soft_power_off_does_not_fail_a_transition(
+    cloud: ConductorHarness, source: str, verb: str, result: str
+) -> None:
+    cloud.machine.running = "disk"
+    cloud.update(provision_state=source)
+    cloud.change(
+        lambda db, node: operations.set_power(
+            cloud.metal, db, cloud.caller, node, states.SOFT_POWER_OFF, 700
+        )
+    )
+    cloud.wait(5)
+    assert cloud.perform(verb)["provision_state"] == result
