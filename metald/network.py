@@ -70,7 +70,8 @@ async def attach_tenant_networks(db: Connection, service: Service, node: NodeRow
         return
     for card in cards:
         await _delete_boot_port(db, service, card)
-        if card["vif_id"]:
+        # The owner of a VIF can delete its port at any time.
+        if card["vif_id"] and await service.networks.machines.get(db, card["vif_id"]):
             await service.networks.machines.bind(db, card["vif_id"], node["id"], card["address"])
 
 

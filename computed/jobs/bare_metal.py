@@ -103,11 +103,11 @@ async def undeploy(job: ServerJob) -> None:
     """Release the server's node without waiting for its cleaning, or raise Refused."""
     server, driver = await job.server(), driver_of(job.service)
     # A deployment that waits for the machine can be interrupted, so do not wait until it ends.
-    while "undeploy" not in job.parameters.get("steps", []):
+    while True:
         try:
             async with job.transaction() as db:
                 await driver.undeploy(db, server)
-                await job.save_progress(db, steps=["undeploy"])
+            break
         except Refused as error:
             if error.code != "NodeBusy":
                 raise

@@ -13,6 +13,7 @@ import pytest
 
 from core.errors import Conflict, Forbidden, Refused, RingstackError, Unavailable
 from core.http.download import Download, Fetcher
+from core.sql import rows
 from metald import states, tables
 from metald.conductor import operations, ramdisk, records
 from networkd.tables.port import port as network_port
@@ -235,3 +236,10 @@ def test_ignored_soft_power_off_does_not_fail_a_transition(
     )
     cloud.wait(5)
     assert cloud.perform(verb)["provision_state"] == result
+
+
+def test_deployment_skips_a_deleted_vif(cloud: ConductorHarness) -> None:
+    _make_available(cloud)
+    [card] = cloud.table(tables.port)
+    cloud.transact(lambda db: rows.update(db, tables.port, card["id"], {"vif_id": "deleted"}))
+    assert cloud.perform("active")["provision_state"] == states.ACTIVE

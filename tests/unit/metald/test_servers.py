@@ -355,3 +355,18 @@ def test_refused_rebuild_leaves_the_root_volume_alone(cloud: MetalHarness, flag:
     reply = cloud.act(server["id"], "rebuild", {"imageRef": IMAGE})
     assert (reply.status, flag.encode() in reply.raw) == (409, True)
     assert (cloud.status(server["id"]), cloud.export()) == ("ACTIVE", export)
+
+
+@pytest.mark.long
+def test_released_node_retains_no_port_of_a_deleted_server(cloud: MetalHarness) -> None:
+    server_id = cloud.boot(flavorRef="metal")["id"]
+    cloud.change_node(instance_id=None)
+    cloud.delete(server_id)
+    assert cloud.ironic("GET", f"/nodes/{cloud.node_id}/vifs") == {"vifs": []}
+    assert (cloud.node()["provision_state"], cloud.reserved()) == ("active", 1)
+
+
+@pytest.mark.long
+def test_node_with_a_vif_is_not_selected(cloud: MetalHarness) -> None:
+    cloud.ironic("POST", f"/nodes/{cloud.node_id}/vifs", {"id": IMAGE})
+    assert "the node has a VIF" in cloud.boot(flavorRef="metal")["fault"]["message"]
