@@ -156,6 +156,8 @@ async def resolve_request(
         create_request.check_size(image, flavor, local=disks[0]["hidden"])
     if bare_metal.is_bare_metal(flavor):
         bare_metal.check_disks(disks)
+        if groups != ["default"]:
+            raise invalid("Security groups are not supported on bare metal. Omit them.")
     elif disks[0]["hidden"] and not flavor["disk_gb"] and not context.is_allowed(ZERO_DISK_RULE):
         raise forbidden("Only volume-backed servers are allowed for flavors with zero disk.")
     project_id = context.identity.project_id

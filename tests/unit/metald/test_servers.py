@@ -223,6 +223,8 @@ def test_unsupported_requests_are_refused(cloud: MetalHarness) -> None:
     fields = {"name": "a", "flavorRef": "metal", "imageRef": IMAGE, "networks": "none"}
     body = {"server": {**fields, "block_device_mapping_v2": [BOOT_VOLUME | {"boot_index": -1}]}}
     assert b"only a root disk" in cloud.call("POST", "/servers", body).raw
+    body = {"server": {**fields, "security_groups": [{"name": "web"}]}}
+    assert b"not supported on bare metal" in cloud.call("POST", "/servers", body).raw
 
 
 @pytest.mark.long
