@@ -159,11 +159,11 @@ class ComputeDriver:
     async def undeploy(self, db: Connection, server: ServerRow) -> None:
         service, node = self._service, await _find_node(db, server)
         if node is None:  # An operator released the node, which may still have the server's ports.
-            for nic in await servers.get_nics(db, server["id"]):
-                columns = {"node_id": servers.host_of(server), "vif_id": nic["port_id"] or ""}
-                if card := await rows.first_by(db, tables.port, **columns):
-                    former_node = await get_node(db, card["node_id"])
-                    await network.detach_vif(db, service, former_node, columns["vif_id"])
+            port_ids = {nic["port_id"] for nic in await servers.get_nics(db, server["id"])}
+            if node := await rows.by_id(db, tables.node, servers.host_of(server)):
+                for vif_id in await network.vif_ids(db, node):
+                    if vif_id in port_ids:
+                        await network.detach_vif(db, service, node, vif_id)
             return
         if node["provision_state"] in states.PHASES:
             raise Refused("NodeBusy", f"Node {node['id']} is busy.")

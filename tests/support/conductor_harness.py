@@ -168,7 +168,8 @@ class ConductorHarness(GuestHarness):
 
     def update(self, **changes: Any) -> None:
         """Set columns of the node."""
-        self.change(lambda db, node: operations.update_node(self.metal, db, node, changes))
+        columns: Any = changes
+        self.change(lambda db, node: operations.update_node(self.metal, db, node, columns))
 
     def start(self, verb: str, **options: Any) -> None:
         """Apply a provisioning verb."""
