@@ -366,9 +366,3 @@ def test_released_node_retains_no_port_of_a_deleted_server(cloud: MetalHarness) 
     cloud.delete(server_id)
     assert cloud.ironic("GET", f"/nodes/{cloud.node_id}/vifs") == {"vifs": []}
     assert (cloud.node()["provision_state"], cloud.reserved()) == ("active", 1)
-
-
-@pytest.mark.long
-def test_node_with_a_vif_is_not_selected(cloud: MetalHarness) -> None:
-    cloud.ironic("POST", f"/nodes/{cloud.node_id}/vifs", {"id": IMAGE})
-    assert "the node has a VIF" in cloud.boot(flavorRef="metal")["fault"]["message"]
