@@ -13,8 +13,7 @@ from core.sql.database import Connection
 from metald import diskless, states, tables
 from metald.service import Service
 from metald.tables import NodeRow, PortRow
-
-DEFAULT_NETWORK = "provisioning"
+from networkd.contract import PROVISIONING_NETWORK
 
 
 async def _cards(db: Connection, node: NodeRow) -> list[PortRow]:
@@ -37,7 +36,8 @@ async def attach_boot_network(
         Conflict: The network has no free address.
     """
     machine_ports, info = service.networks.machines, node["driver_info"]
-    name = info.get(f"{purpose}_network") or info.get("provisioning_network") or DEFAULT_NETWORK
+    default_name = info.get("provisioning_network") or PROVISIONING_NETWORK
+    name = info.get(f"{purpose}_network") or default_name
     try:
         network = await machine_ports.flat_network(db, str(name))
     except Refused as error:

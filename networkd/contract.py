@@ -20,6 +20,8 @@ SERVICE_OWNER_PREFIX = (
 BALANCER_OWNER, BALANCER_MEMBER_OWNER, BALANCER_PREFIX = "Octavia", "Octavia:member", "lb-"
 BALANCER_OWNERS = (BALANCER_OWNER, BALANCER_MEMBER_OWNER)
 BARE_METAL = "baremetal"  # The `binding:vnic_type` of a physical machine's port.
+# The name of the flat network from which bare-metal nodes boot by default.
+PROVISIONING_NETWORK = "provisioning"
 # The boot relay's TCP ports, and the prefix of the API routes to which it forwards requests.
 BOOT_HTTP_PORT, BOOT_NBD_PORT, BOOT_API_PREFIX = 80, 10_809, "/baremetal-boot"
 

@@ -30,6 +30,9 @@ log = logging.getLogger("ringstack.boot")
 PATH = re.compile(r"/boot\.ipxe|/[\w-]{1,128}/[a-z]{1,16}", re.ASCII)
 CONTENT_RANGE = re.compile(r"bytes \d+-\d+/(\d+)")
 BODY_BYTES_MAX, RANGE_BYTES, PIPE_BYTES = 256 << 10, 2 << 20, 256 << 10
+# For one listener of the network agent. A physical machine can forge addresses, so limits per
+# address alone would let it use all of the agent's file descriptors.
+CONNECTIONS_MAX = 512
 CONCURRENT_MAX = 4  # API calls and NBD connections of one port, each.
 READ_TIMEOUT_S, API_TIMEOUT_S, RETRY_S, RANGE_ATTEMPTS = 20.0, 60.0, 2.0, 30
 # An idle NBD connection of a machine that lost power ends after a minute.
@@ -70,7 +73,7 @@ class BootRelay:
 
         async with contextlib.AsyncExitStack() as cleanup:
             cleanup.callback(lambda: [task.cancel() for task in tasks])
-            server = HttpServer(partial(self._handle, port_of))
+            server = HttpServer(partial(self._handle, port_of), CONNECTIONS_MAX)
             await server.listen(listener=http)
             cleanup.push_async_callback(server.stop, 0.0)
             cleanup.callback((await asyncio.start_server(accept, sock=nbd)).close)

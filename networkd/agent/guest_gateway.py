@@ -23,6 +23,7 @@ from core.errors import Refused, Unavailable
 from core.http.message import with_retry_after
 from core.http.server import HttpServer, Request, Response
 from core.rpc.service_client import ServiceLink
+from networkd.agent.boot_relay import CONNECTIONS_MAX
 from networkd.agent.s3_relay import S3Relay, is_for_s3
 
 log = logging.getLogger("ringstack.gateway")
@@ -71,7 +72,7 @@ class GuestGateway:
                 while True:
                     listener.accept()[0].close()
             await asyncio.sleep(CERTIFICATE_RETRY_S)
-        server = HttpServer(partial(self._handle, port_of), tls=self._tls)
+        server = HttpServer(partial(self._handle, port_of), CONNECTIONS_MAX, tls=self._tls)
         try:
             await server.listen(listener=listener)
             await loop.create_future()

@@ -26,7 +26,7 @@ from core.errors import Refused, Unavailable
 from core.http.message import with_retry_after
 from core.http.server import HOP_LIMIT, HttpServer, Request, Response
 from core.rpc.service_client import ServiceLink
-from networkd.agent.boot_relay import BootRelay
+from networkd.agent.boot_relay import CONNECTIONS_MAX, BootRelay
 from networkd.agent.guest_gateway import GuestGateway
 from networkd.agent.netns import call_in_namespace
 from networkd.agent.s3_relay import S3Relay, is_for_s3
@@ -146,7 +146,9 @@ class MetadataProxy:
         async with contextlib.AsyncExitStack() as cleanup:
             bound_socket = await self._env.offload(partial(bind, PORT))
             link_slots = asyncio.Semaphore(CONCURRENT_PER_LINK_MAX)
-            server = HttpServer(partial(self._handle, listener.network, link_slots))
+            server = HttpServer(
+                partial(self._handle, listener.network, link_slots), CONNECTIONS_MAX
+            )
             await server.listen(listener=bound_socket)
             cleanup.push_async_callback(server.stop, 0.0)
             if self._gateway is not None:

@@ -11,6 +11,7 @@ from core.api.context import RequestContext
 from core.api.fields import Flag, Integer
 from core.api.paging import by_name
 from core.api.validation import between, matches
+from core.api.visibility import is_admin
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
@@ -23,6 +24,7 @@ from networkd.api.attributes import (
 )
 from networkd.api.listing import View
 from networkd.api.resource import Conditions, Resource, standard_view
+from networkd.contract import PROVISIONING_NETWORK
 from networkd.db import floating_ips, networks, ports, security_groups, subnets
 from networkd.db.networks import FLAT, LOCAL, VXLAN
 from networkd.db.subnets import MTU_MIN
@@ -238,7 +240,9 @@ class Networks(Resource[NetworkRow, NetworkValues]):
         It must stay shared while other projects use it, and external while it has gateways or
         floating IPs.
         """
-        del context
+        is_reserved = row["kind"] == FLAT and changes.get("name") == PROVISIONING_NETWORK
+        if is_reserved and row["name"] != PROVISIONING_NETWORK and not is_admin(context):
+            raise invalid(f"Only an administrator can name a flat network {PROVISIONING_NETWORK}.")
         columns: Partial[NetworkRow] = self.changed_columns(changes)
         provider = {TYPE: row["kind"], PHYSICAL: row["physical"], SEGMENTATION_ID: row["number"]}
         for name, value in provider.items():

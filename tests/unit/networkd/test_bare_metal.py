@@ -54,6 +54,14 @@ def test_a_machine_gets_dhcp_and_boot_options_but_no_tap(site: NetworkHarness) -
     assert not site.list("port", who="admin")
 
 
+def test_a_project_cannot_rename_its_flat_network_to_provisioning(site: NetworkHarness) -> None:
+    owner = site.identity("demo").project_id
+    network_id = site.make("network", who="admin", project_id=owner, **FLAT)["id"]
+    assert site.update("network", network_id, name="other").status == 200
+    assert site.update("network", network_id, name="provisioning").status == 400
+    assert site.update("network", network_id, who="admin", name="provisioning").status == 200
+
+
 def _bound_port(site: NetworkHarness, network_id: str) -> Any:
     binding: dict[str, Any] = {"binding:host_id": "node1", "device_owner": "compute:nova"}
     return site.make("port", who="admin", network_id=network_id, device_id="server", **binding)
