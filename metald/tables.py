@@ -39,7 +39,6 @@ class NodeRow(TypedDict):
         reservation: The host of the conductor, while a transition is running.
         boot_device: The boot device that was last set, and `is_boot_persistent` its scope.
         token: The sealed token of the current ramdisk boot, or "".
-        token_digest: The SHA-256 digest of that token, or "".
         operation: The parameters of the transition in progress, such as the clean steps.
         config_drive: The sealed config drive of the instance, or "".
         power_failures: The number of consecutive failed power state queries.
@@ -91,7 +90,6 @@ class NodeRow(TypedDict):
     inspection_started_us: int | None
     inspection_finished_us: int | None
     token: Text
-    token_digest: Indexed
     operation: JsonObject
     config_drive: Text
     power_failures: int

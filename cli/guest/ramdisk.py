@@ -43,7 +43,9 @@ SCRIPTS = {
 }
 # Prefixes of paths in the kernel's module tree. Dependencies are added.
 MODULES = (
-    *("drivers/ata/", "drivers/nvme/host/nvme.", "drivers/message/fusion/", "drivers/virtio/"),
+    *("drivers/ata/", "drivers/nvme/host/nvme.", "drivers/virtio/"),
+    # Not mptfc: cleaning would erase the Fibre Channel disks that other machines share.
+    *("drivers/message/fusion/mptsas", "drivers/message/fusion/mptspi"),
     *(f"drivers/scsi/{name}" for name in ("sd_mod", "megaraid/", "mpt3sas/", "mpi3mr/", "hpsa")),
     *(f"drivers/scsi/{name}" for name in ("smartpqi/", "aacraid/", "isci/", "virtio_scsi")),
     *("drivers/pci/controller/vmd", "drivers/block/virtio_blk", "drivers/net/virtio_net"),

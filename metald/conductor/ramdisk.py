@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import hashlib
-
-from core.errors import Forbidden, Refused
+from core.errors import Refused
 from core.jobs.queue import SECOND_US
 from core.sql import rows
 from core.sql.database import Connection
@@ -16,7 +14,7 @@ from metald.conductor.records import enter, fail, new_port, update_node
 from metald.service import Service
 from metald.tables import JOBS, NodeRow
 
-__all__ = ["boot_token", "config_drive", "heartbeat", "node_for_token", "poll", "report"]
+__all__ = ["boot_token", "config_drive", "heartbeat", "poll", "report"]
 
 TASKS = {states.CLEAN_WAIT: "erase", states.DEPLOY_WAIT: "deploy"}
 ERASE, ERASE_METADATA = "erase_devices", "erase_devices_metadata"
@@ -25,14 +23,10 @@ WAIT_S_MAX = {states.CLEAN_WAIT: 72 * 3600, states.DEPLOY_WAIT: 6 * 3600}
 DISCOVERED_PORTS_MAX = 32
 
 
-def _digest(token: str) -> str:
-    return hashlib.sha256(token.encode(errors="replace")).hexdigest()
-
-
 def new_token(service: Service, node: NodeRow) -> Partial[NodeRow]:
     """Return the changes that replace a node's token."""
     token = service.env.random_bytes(24).hex()
-    return {"token": service.seal(node["id"], token), "token_digest": _digest(token)}
+    return {"token": service.seal(node["id"], token)}
 
 
 def boot_token(service: Service, node: NodeRow) -> str | None:
@@ -41,13 +35,6 @@ def boot_token(service: Service, node: NodeRow) -> str | None:
     The token exists from just before the power-on until the end of the wait state.
     """
     return service.unseal(node["id"], node["token"]) if node["token"] else None
-
-
-async def node_for_token(db: Connection, token: str) -> NodeRow:
-    """Return the node that a token belongs to, or raise Forbidden."""
-    if (node := await rows.first_by(db, tables.node, token_digest=_digest(token))) is None:
-        raise Forbidden("StaleToken", "The boot token is invalid, or its attempt has ended.")
-    return node
 
 
 async def poll(

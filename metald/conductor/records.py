@@ -170,7 +170,7 @@ async def enter(
         await JOBS.end_for(db, node["id"], POWER)
         values["target_power_state"] = None
     if state not in states.WAITS:
-        values |= {"token": "", "token_digest": ""}
+        values["token"] = ""
     if state not in states.TRANSIENT:
         values |= {"target_provision_state": None, "operation": {}}
         values |= {"clean_step": {}, "deploy_step": {}}

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from core.errors import Refused
 from core.jobs.worker import Finish, JobHandler, Worker
 from core.sql import rows
 from core.sql.database import Connection
@@ -37,7 +38,7 @@ async def _power_off(service: Service, node: NodeRow) -> Machine:
     """Power off a machine. From here on, a failure releases its networks and powers it off."""
     machine = Machine(service, node)
     await machine.switch(POWER_OFF)
-    changes: Partial[NodeRow] = {"power_state": POWER_OFF, "token": "", "token_digest": ""}
+    changes: Partial[NodeRow] = {"power_state": POWER_OFF, "token": ""}
     changes["operation"] = node["operation"] | {"has_started": True}
     async with service.database.write() as db:
         await update_node(service, db, node, changes)
@@ -67,6 +68,9 @@ async def _verify(service: Service, node: NodeRow) -> Outcome:
 
 
 async def _adopt(service: Service, node: NodeRow) -> Outcome:
+    async with service.database.read() as db:
+        if await diskless.names_volume(db, node["id"]):
+            raise Refused("InvalidParameter", "A diskless node cannot be adopted. Deploy it.")
     power_state = await Machine(service, node).power_state()
     if not _is_fake(node, "deploy"):
         async with service.database.write() as db:

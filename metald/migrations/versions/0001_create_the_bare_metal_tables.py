@@ -111,7 +111,6 @@ def upgrade() -> None:
         sa.Column("inspection_started_us", sa.BigInteger(), nullable=True),
         sa.Column("inspection_finished_us", sa.BigInteger(), nullable=True),
         sa.Column("token", sa.Text(), nullable=False),
-        sa.Column("token_digest", sa.String(length=64), nullable=False),
         sa.Column("operation", sa.JSON(), nullable=False),
         sa.Column("config_drive", sa.Text(), nullable=False),
         sa.Column("power_failures", sa.BigInteger(), nullable=False),
@@ -128,9 +127,6 @@ def upgrade() -> None:
         )
         batch_op.create_index(
             batch_op.f("ix_baremetal_node_provision_state"), ["provision_state"], unique=False
-        )
-        batch_op.create_index(
-            batch_op.f("ix_baremetal_node_token_digest"), ["token_digest"], unique=False
         )
 
     op.create_table(
