@@ -96,6 +96,7 @@ EXAMPLE_ARGUMENTS = {
     "baremetal lab start": "--machines 2 --enroll",
     "baremetal lab status": "",
     "baremetal lab stop": "",
+    "baremetal ramdisk": "",
     "nat": "on",
     "nat off": "",
     "nat on": "",

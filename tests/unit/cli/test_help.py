@@ -27,11 +27,11 @@ def test_every_command_is_in_exactly_one_section() -> None:
 
 
 def test_every_command_has_an_example() -> None:
-    paths = set(COMMANDS)
-    for name in COMMANDS:
+    paths = list(COMMANDS)
+    for name in paths:  # The list grows, so nested groups are visited too.
         if isinstance(group := load_command(name), click.Group):
-            paths.update(f"{name} {subcommand}" for subcommand in group.commands)
-    assert paths == set(EXAMPLE_ARGUMENTS)
+            paths.extend(f"{name} {subcommand}" for subcommand in group.commands)
+    assert set(paths) == set(EXAMPLE_ARGUMENTS)
     for path in paths:
         command = load_command(path)
         assert f"Example:\n    ringstack {path}" in command.get_help(click.Context(command))
