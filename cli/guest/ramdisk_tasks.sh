@@ -219,6 +219,8 @@ diskless() {
   mount -t tmpfs -o mode=755 run /new/run
   mkdir -p /new/run/systemd/network
   { printf '[Match]\nName=%s\n[Network]\nKeepConfiguration=yes\n' "$interface"
+    # The interface gets no IPv6 link-local address, and networkd would wait two minutes for one.
+    printf 'LinkLocalAddressing=no\nIPv6AcceptRA=no\n'
     sed 's/^nameserver /DNS=/; s/^search /Domains=/' /etc/resolv.conf
   } >/new/run/systemd/network/00-diskless.network
 }

@@ -92,6 +92,10 @@ def test_debian_boots_without_modules_for_the_ramdisk_kernel(lab: MetalLab) -> N
     assert status["errors"] == []
     assert ssh("findmnt -no SOURCE /") == "/dev/nbd0p1"
     assert int(ssh("findmnt --bytes -no SIZE /")) > 1800 << 20
-    assert ssh("sudo modprobe overlay && systemctl is-system-running --wait") == "running"
+    ssh("sudo modprobe overlay")
+    assert (
+        ssh("systemctl is-system-running --wait || { networkctl; systemctl --failed; }")
+        == "running"
+    )
     ssh("sudo systemd-run --on-active=1 systemctl poweroff")
     until(lambda: lab.machines()[name]["power"] == "off", "a clean shutdown", 300)
