@@ -199,6 +199,17 @@ def test_unusable_image_fails_with_a_reason(
     assert reason in (result.error or "")
 
 
+def test_image_without_the_disk_driver_fails_with_a_reason(machine: Machine) -> None:
+    root, path = machine.directory / "root", machine.directory / "image"
+    (root / "lib/modules/cloud").mkdir(parents=True)
+    (root / "lib/modules/cloud/modules.dep").write_text("kernel/drivers/block/virtio_blk.ko:\n")
+    run("truncate", "-s", "9M", path)
+    subprocess.run(["sfdisk", "-q", path], input=b"1MiB,8MiB\n", check=True)
+    run("mke2fs", "-qF", "-t", "ext4", "-E", f"offset={MIB}", "-d", root, path, "8M")
+    machine.add_disk(SATA, 64 * MIB)
+    assert "has no ahci driver" in (deploy(machine, path.read_bytes(), None, "e1000e").error or "")
+
+
 def test_erase_overwrites_disks_that_ignore_discard(machine: Machine) -> None:
     disks = [
         machine.add_disk(SATA, 64 * MIB, ",discard=ignore"),
