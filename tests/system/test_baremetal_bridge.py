@@ -26,6 +26,8 @@ class Rack(Lab):
         return xml.replace("</interface>", "<rom enabled='no'/></interface>")
 
 
+# The lab's daemons outlive the objects that start them, by design.
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_uefi_firmware_loads_ipxe_by_tftp_through_a_mapped_bridge(tmp_path: Path) -> None:
     bridge, rack = f"metal{os.getpid()}", Rack(tmp_path / "rack")
     with contextlib.ExitStack() as stack:
