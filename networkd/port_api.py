@@ -48,6 +48,7 @@ class Network(msgspec.Struct, frozen=True):
     external: bool = False
     subnet_ids: tuple[str, ...] = ()
     port_security: bool = True
+    shared: bool = False
 
 
 class Port(msgspec.Struct, frozen=True):
@@ -421,6 +422,7 @@ async def _networks(db: Connection, network_rows: Sequence[NetworkRow]) -> list[
             external=row["external"],
             subnet_ids=tuple(subnets[row["id"]]),
             port_security=row["port_security_enabled"],
+            shared=row["shared"],
         )
         for row in network_rows
     ]

@@ -128,7 +128,8 @@ async def _get_usable_networks(
     for network_id in ids:
         if network_id not in by_id:
             raise invalid(f"Network {network_id} could not be found.")
-        if by_id[network_id].external and not context.is_allowed("network:attach_external_network"):
+        is_restricted = by_id[network_id].external and not by_id[network_id].shared
+        if is_restricted and not context.is_allowed("network:attach_external_network"):
             raise forbidden(
                 f"It is not allowed to create an interface on external network {network_id}"
             )

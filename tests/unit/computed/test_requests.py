@@ -486,3 +486,13 @@ def test_server_count_is_reduced_to_fit_the_quota(
     reply = small.call("POST", "/servers", {"server": {**server, "min_count": 2, "max_count": 4}})
     assert reply.status == (202 if expected else 403)
     assert len(small.call("GET", "/servers").body["servers"]) == expected
+
+
+@pytest.mark.parametrize(("shared", "status"), [(True, 202), (False, 403)])
+def test_member_can_use_an_external_network_only_if_it_is_shared(
+    small: ComputeHarness, *, shared: bool, status: int
+) -> None:
+    body = {"network": {"router:external": True, "shared": shared}}
+    assert small.admin("PUT", f"/networks/{NETWORK}", body, prefix="/network/v2.0").status == 200
+    reply = small.call("POST", "/servers", create_body(networks=[{"uuid": NETWORK}]))
+    assert reply.status == status
