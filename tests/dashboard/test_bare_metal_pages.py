@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from core.json_types import JsonObject
 from tests.dashboard.bare_metal_resources import enroll_node
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
@@ -39,3 +40,32 @@ def test_life_of_a_node(own_site: ConsoleHarness) -> None:
     assert "no inventory yet" in admin.get(f"{url}/inventory").main
     assert "rack1" not in admin.post(f"{url}/delete", sure="yes").main
     assert ConsoleUser(own_site, "demo", "demo").get("/console/machine/other").status >= 400
+
+
+def test_page_of_a_bare_metal_server_offers_only_supported_actions(
+    own_site: ConsoleHarness,
+) -> None:
+    admin = ConsoleUser(own_site)
+
+    def create(path: str, body: JsonObject) -> JsonObject:
+        reply = own_site.call_api(admin, "POST", path, body)
+        assert reply.status < 300, reply
+        return dict(reply.body)
+
+    flavor = {"id": "metal", "name": "metal", "vcpus": 1, "ram": 512, "disk": 1}
+    create("/compute/v2.1/flavors", {"flavor": flavor})
+    specs = {"resources:CUSTOM_SMALL": "1", "resources:VCPU": "0"}
+    create("/compute/v2.1/flavors/metal/os-extra_specs", {"extra_specs": specs})
+    image = admin.post("/console/images", name="disk", format="raw").path
+    assert admin.put(f"{image}/file", bytes(512)).status == 204
+    image_id = image.rpartition("/")[2]
+    fields = {"name": "one", "flavorRef": "metal", "imageRef": image_id}
+    server_id = create("/compute/v2.1/servers", {"server": fields})["server"]["id"]
+    page = admin.get(f"/console/server/{server_id}")
+    assert "not filtered" in page.main
+    assert "evacuation" not in page.main
+    assert page.values("//*[@aria-label='This server']//a/text()") == [
+        "Overview",
+        "History",
+        "Rebuild",
+    ]

@@ -54,6 +54,14 @@ def disks_of(
     return [disks_by_id.get(volume_id) or Disk(volume_id, volume_id) for volume_id in attached_ids]
 
 
+def _is_bare_metal(server_info: dict[str, Any]) -> bool:
+    """Return True if a server's flavor requests a custom resource class and no vCPUs."""
+    specs = server_info["flavor"].get("extra_specs", {})
+    amounts = {key: int(value) for key, value in specs.items() if value.isdecimal()}
+    has_custom = any(key.startswith("resources:CUSTOM_") and amounts[key] for key in amounts)
+    return has_custom and amounts.get("resources:VCPU") == 0
+
+
 async def show_tab(
     context: PageRequest, template: str, server_info: dict[str, Any], message: str, **variables: Any
 ) -> Response:
@@ -64,6 +72,7 @@ async def show_tab(
         400 if message else 200,
         server=server_info,
         state=servers.state_of(server_info),
+        is_virtual=not _is_bare_metal(server_info),
         resource_url=servers.server_url(server_info["id"]),
         message=message,
         **variables,
