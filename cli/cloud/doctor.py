@@ -85,6 +85,8 @@ def check_installation(installation: Installation) -> Iterator[Finding]:
         if is_serving(rows, "apid"):
             yield from check_floating_ips(installation)
     yield from check_haproxy(config.without)
+    if config.network.bridges:
+        yield from check_ipxe(config.without)
     if runs_guests(installation.config().without) and installation.separate_agents():
         yield from check_separate_agents(installation, rows)
     elif runs_guests(installation.config().without) and is_serving(rows, "apid"):
@@ -105,6 +107,17 @@ def check_haproxy(without: Collection[str]) -> Iterator[Finding]:
         yield Finding("HAProxy", True, f"{missing}; {advice}", note=True)
     else:
         yield Finding("HAProxy", True, "installed")
+
+
+def check_ipxe(without: Collection[str]) -> Iterator[Finding]:
+    """Note missing boot loaders, unless the setting `without` excludes bare metal."""
+    if not runs_guests(without) or "baremetal" in disabled_services(without):
+        return
+    from networkd.plan import dhcp  # Imported here, because the service is optional.
+
+    if not all(Path(dhcp.IPXE_DIRECTORY, name).is_file() for name in dhcp.IPXE_LOADERS.values()):
+        advice = "to boot bare-metal machines from this machine, run `sudo apt-get install ipxe`"
+        yield Finding("iPXE", True, f"not installed; {advice}", note=True)
 
 
 def check_separate_agents(

@@ -166,7 +166,8 @@ async def _expire_wait(service: Service, job: JobRow) -> Finish:
             "Timeout reached while waiting for the ramdisk to finish its task."
             if node["operation"].get("is_claimed")
             else "Timeout reached while waiting for callback from the ramdisk. Check that the "
-            "machine boots from the provisioning network with an enrolled MAC address."
+            "machine boots from the provisioning network with an enrolled MAC address, and that "
+            "the Debian package ipxe is installed on the host that serves the network's DHCP."
         )
         await fail(service, db, node, reason)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime as dt
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -15,7 +16,7 @@ from apid.operate.health_checks import (
     network_findings,
     process_finding,
 )
-from cli.cloud.doctor import check_haproxy
+from cli.cloud.doctor import check_haproxy, check_ipxe
 from objectd import wire
 from ring.build import build
 from tests.model import rings
@@ -112,3 +113,16 @@ def test_missing_haproxy_is_a_note_if_load_balancers_are_enabled(
     assert (finding.good, finding.note) == (True, True)
     assert "Debian package haproxy" in finding.text
     assert [*check_haproxy(["load-balancer"]), *check_haproxy(["compute"])] == []
+
+
+def test_missing_ipxe_is_a_note_if_bare_metal_is_enabled(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr("networkd.plan.dhcp.IPXE_DIRECTORY", str(tmp_path))
+    (finding,) = check_ipxe(())
+    assert (finding.good, finding.note) == (True, True)
+    assert "apt-get install ipxe" in finding.text
+    assert [*check_ipxe(["baremetal"]), *check_ipxe(["compute"])] == []
+    for name in "undionly.kpxe", "snponly.efi":
+        (tmp_path / name).touch()
+    assert list(check_ipxe(())) == []
