@@ -347,6 +347,7 @@ def shuffled_rows(rng: random.Random) -> Rows:
         "device_id": "",
         "host": "h",
         "migrating_to": "",
+        "vnic_type": "normal",
         "former_hosts": "",
         "port_security_enabled": True,
         "allowed_address_pairs": [],
