@@ -160,6 +160,8 @@ async def act(context: PageRequest) -> Response:
     request, back = _request_for(context, action, item["uuid"]), f"/machine/{item['uuid']}"
     if action in CONFIRMATIONS and context.field("sure") != "yes":
         verb, warning = CONFIRMATIONS[action]
+        if action == "undeploy" and item["instance_uuid"]:
+            warning += " If a server uses the node, it cannot start again. Delete it instead."
         title = f"{verb} node {item['name'] or item['uuid']}?"
         return await confirm(context, title, warning, verb.partition(" a ")[0], PREFIX + back)
 
