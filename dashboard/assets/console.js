@@ -115,7 +115,7 @@ addEventListener("keydown", (event) => {
   const followsGoKey = event.timeStamp - goKeyTime < 3000;
   const field = event.key === "/" ? document.getElementById("global-search") : event.key === "f" && !followsGoKey ? document.querySelector(".find") : null;
   if (field) { event.preventDefault(); field.focus(); field.select(); }
-  if (event.key === "?") document.getElementById("keys")?.togglePopover();
+  if (event.key === "?") document.getElementById("key-help")?.togglePopover();
   if (followsGoKey) document.querySelector(`[data-key="${CSS.escape(event.key)}"]`)?.click();
   goKeyTime = event.key === "g" ? event.timeStamp : -9999;
 });

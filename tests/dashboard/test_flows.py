@@ -305,6 +305,7 @@ class Twin(dict[str, str]):
         """Return the twin's resources as sorted lines, without unique values."""
         dump = json.dumps([self.rows(kind) for kind in kinds.split()], indent=0, default=str)
         # An alarm's `state_reason` depends on when its server was first measured.
+        dump = re.sub(r'("evaluate_timestamp": )[^,\n]*', r"\1", dump)  # Null until evaluated.
         variable_fields = r'("(access|secret|self|state_reason)": )".*"'
         dump = re.sub(variable_fields, r"\1", dump.replace(self.name, "TWIN"))
         lines = UNIQUE_VALUES.sub("…", dump).replace(",\n", "\n").splitlines()

@@ -71,6 +71,8 @@ def test_every_document_renders_with_working_links(admin: ConsoleClient) -> None
     for name in (name for name in published_files() if name.endswith(".md")):
         page = admin.get(f"/console/docs/{name}")
         assert (page.status, "&lt;!--" in page.text) == (200, False), name
+        ids = page.values("//@id")
+        assert [value for value in ids if ids.count(value) > 1] == [], name
         check_page(page.text)
         for link in page.values("//article//a/@href | //article//img/@src"):
             if not link.startswith(("https://", "http://", "/console/")):
