@@ -79,6 +79,7 @@ SERVICES = (
         "balancerd",
         requires=("network", "key-manager"),
         version_table="balancer_version",
+        follows=True,
     ),
     ServiceEntry(
         "ec2",

@@ -71,3 +71,10 @@ def test_labels_of_optional_daemons_match_their_wire_protocols() -> None:
         meter_wire.CONTINUE: "aggregate measures",
     }
     assert {number: OPERATION_LABELS[str(number)] for number in labels} == labels
+
+
+def test_settings_of_an_older_release_need_not_name_newer_services() -> None:
+    without = ["block-storage", "network", "compute-api", "orchestration", "telemetry"]
+    names = {entry.name for entry in enabled_services(without)}
+    assert "image" in names
+    assert names.isdisjoint({"load-balancer", "ec2", "database", "baremetal"})
