@@ -82,7 +82,8 @@ class MetalLab(EngineCloud):
             node = self.node(name)
             state = node["provision_state"]
             if state in states:
-                return node
+                # A failed node stays locked until its machine is powered off.
+                return None if state.endswith("failed") and node["reservation"] else node
             is_resting = not node["target_provision_state"] or state.endswith(("failed", "error"))
             assert not is_resting, f"{state}: {node['last_error']}\n{self.serial_log(name)[-3000:]}"
             return None
