@@ -66,7 +66,7 @@ def test_the_menu_follows_the_catalog(own_site: ConsoleHarness) -> None:
     page = admin.get("/console/people")
     assert site.calls == calls
     assert set(before) - set(page.values(MENU_XPATH)) == {"Stacks", "Alarms", "Images"}
-    assert page.values("//div[@id='keys']//dd/text()")[3:] == page.values(
+    assert page.values("//div[@id='key-help']//dd/text()")[3:] == page.values(
         "//nav[@id='places']//a[@data-key]/text()"
     )
     for response in (admin.get("/console/stacks"), admin.post("/console/stacks", name="s")):
