@@ -25,7 +25,7 @@ FIRST_SHARED_FORMAT = 3
 SHARED_FORMAT_MIN = 3
 """The oldest format of records, messages and database schemas that this release can write."""
 
-SHARED_FORMAT_MAX = 5
+SHARED_FORMAT_MAX = 6
 """The newest such format. Raise it with any change that an older node would misread."""
 
 
