@@ -118,6 +118,8 @@ class Cluster:
 
     `address_of` may return a shorter route than the ring's, such as the Unix socket of an objectd
     on the same machine. `background` means that no client waits for this instance's calls.
+    `is_format_active` returns True if records of a shared format may be written (see
+    `core.shared_format`).
     """
 
     def __init__(
@@ -129,8 +131,10 @@ class Cluster:
         address_of: Callable[[Device], str] = ring_address,
         trust: Trust | None = None,
         background: bool = False,
+        is_format_active: Callable[[int], bool] = lambda version: True,
     ) -> None:
         self.env = env
+        self.is_format_active = is_format_active
         proposer = int.from_bytes(env.random_bytes(4), "big")
         self.clock = HybridClock(env.wall_us, proposer, _monotonic_s)
         self.files = SharedFiles(env)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from core.env import Env
 from core.errors import Corrupt
+from core.format_record import read_formats
 from core.installation import Installation
 from core.rpc.mtls import Trust
 from ring.device import Device
@@ -33,6 +34,14 @@ def connect(installation: Installation, env: Env, *, background: bool = False) -
             return installation.socket(objectd_name(device.address))
         return device.address
 
+    active_format = 0
+
+    def is_format_active(version: int) -> bool:
+        nonlocal active_format
+        if active_format < version:  # The active format never decreases.
+            active_format = read_formats(installation).active
+        return active_format >= version
+
     cluster = Cluster(
         env,
         epoch,
@@ -40,6 +49,7 @@ def connect(installation: Installation, env: Env, *, background: bool = False) -
         address_of=address_of,
         trust=Trust(installation.identity) if config.cluster_listen else None,
         background=background,
+        is_format_active=is_format_active,
     )
     cluster.start()
     return cluster
