@@ -111,8 +111,8 @@ class DomainOptions(Resource):
                 "reading security compliance information for any domain other than the "
                 "default domain is not allowed or supported"
             )
-        settings = self._service.settings
-        requirements = {name: getattr(settings, name) or None for name in COMPLIANCE}
+        rule = zip(COMPLIANCE, self._service.settings.password_rule, strict=True)
+        requirements = {name: value or None for name, value in rule}
         if option is None:
             return {"config": {"security_compliance": requirements}}
         if option not in requirements:

@@ -17,12 +17,13 @@ SECOND_US = 1_000_000
 
 
 def check_strength(settings: IdentitySettings, password: str) -> None:
-    """Raise a 400 Fault if the password does not match the `password_regex` setting.
+    """Raise a 400 Fault if a new password does not match `IdentitySettings.password_rule`.
 
     The pattern is anchored only at the start of the password, as with `re.match`.
     """
-    if settings.password_regex and not re.match(settings.password_regex, password):
-        reason = settings.password_regex_description or "it does not match the configured pattern"
+    pattern, description = settings.password_rule
+    if not re.match(pattern, password):
+        reason = description or "it does not match the configured pattern"
         raise bad_request(f"The password does not match the requirements: {reason}.")
 
 

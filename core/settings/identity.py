@@ -1,6 +1,7 @@
 """The `[identity]` table. Pure.
 
-Each value defaults to that of its Keystone counterpart, and 0 disables a rule.
+Each value defaults to that of its Keystone counterpart, and 0 disables a rule. Unlike in Keystone,
+a cloud without a `password_regex` requires a minimum password length.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import msgspec
 from msgspec import Meta
 
 Count = Annotated[int, Meta(ge=0, le=10**6)]
+PASSWORD_CHARS_MIN = 8  # As in NIST SP 800-63B.
 
 
 class IdentitySettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -36,7 +38,11 @@ class IdentitySettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         Count, Meta(description="The number of days before a user can change a password again.")
     ] = 0
     password_regex: Annotated[
-        str, Meta(description="A regular expression that new passwords must match.")
+        str,
+        Meta(
+            description="A regular expression that new passwords must match. If it is empty, "
+            f"they must have at least {PASSWORD_CHARS_MIN} characters."
+        ),
     ] = ""
     password_regex_description: Annotated[
         str, Meta(description="The explanation of `password_regex` in error messages.")
@@ -48,6 +54,15 @@ class IdentitySettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         Literal["flat", "strict_two_level"],
         Meta(description="The model of unified limits: `flat` or `strict_two_level`."),
     ] = "flat"
+
+    @property
+    def password_rule(self) -> tuple[str, str]:
+        """The effective pattern for new passwords, and its description, which may be empty."""
+        if self.password_regex:
+            return self.password_regex, self.password_regex_description
+        default_description = f"it must have at least {PASSWORD_CHARS_MIN} characters"
+        pattern = rf"^[\s\S]{{{PASSWORD_CHARS_MIN},}}$"
+        return pattern, self.password_regex_description or default_description
 
     def __post_init__(self) -> None:
         try:

@@ -48,7 +48,7 @@ SERVER = {
     "config_drive": True,
     "tags": ["a"],
 }
-USER = {"name": "u", "password": "p", "options": {"multi_factor_auth_rules": [["password"]]}}
+USER = {"name": "u", "password": "p" * 8, "options": {"multi_factor_auth_rules": [["password"]]}}
 IMAGE_BODY = {"name": "a", "disk_format": "raw", "container_format": "bare", "tags": ["a"]}
 Call = Callable[[str, str, Any], Any]
 

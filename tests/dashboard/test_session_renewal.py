@@ -75,11 +75,16 @@ def test_keep_alive_renews_when_due_and_logout_ends_all_tokens(site: ConsoleHarn
 
 def test_password_change_during_a_renewal_starts_a_renewable_session(site: ConsoleHarness) -> None:
     admin = ConsoleUser(site)
-    site.call_api(admin, "POST", "/identity/v3/users", {"user": {"name": "ana", "password": "old"}})
-    user = ConsoleUser(site, "ana", "old")
+    site.call_api(
+        admin, "POST", "/identity/v3/users", {"user": {"name": "ana", "password": "old secret"}}
+    )
+    user = ConsoleUser(site, "ana", "old secret")
     user.headers = LINK
     site.env.advance(50 * 60)
-    assert "was changed" in user.post(PAGE, old="old", password="new", again="new").main
+    assert (
+        "was changed"
+        in user.post(PAGE, old="old secret", password="new secret", again="new secret").main
+    )
     for _ in range(2):
         site.env.advance(50 * 60)
         assert is_logged_in(user)
@@ -100,11 +105,11 @@ def test_login_link_of_an_ordinary_token_is_not_renewable(site: ConsoleHarness) 
 
 def test_expired_password_stops_renewal(site: ConsoleHarness) -> None:
     """The harness expires passwords after 90 days."""
-    body = {"user": {"name": "ben", "password": "pw"}}
+    body = {"user": {"name": "ben", "password": "a password"}}
     site.call_api(ConsoleUser(site), "POST", "/identity/v3/users", body)
     ahead_us = site.env.ahead_us
     site.env.advance(90 * 86_400 - 600)
-    user = ConsoleUser(site, "ben", "pw")
+    user = ConsoleUser(site, "ben", "a password")
     token, user.headers = user.token, LINK
     site.env.advance(50 * 60)
     assert (is_logged_in(user), user.token) == (True, token)

@@ -30,6 +30,7 @@ from core.sql.schema_upgrade import migrate
 from tests.support.databases import open_database
 from tests.support.task_cleanup import cancel_tasks_and_close
 
+ANY_PASSWORD = ".*"  # Most tests use short passwords.
 ADMIN_PASSWORD = "admin-secret"
 DEMO_PASSWORD = "demo-secret"
 ADMIN_PROJECT = "a" * 32
@@ -84,7 +85,7 @@ async def open_service(
         Policy(RULES, policy_file),
         "node1",
         keyring,
-        settings=settings or IdentitySettings(),
+        settings=settings or IdentitySettings(password_regex=ANY_PASSWORD),
         federation_file=federation_file,
     )
 

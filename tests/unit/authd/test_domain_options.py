@@ -77,7 +77,7 @@ def test_defaults_and_password_rules_can_be_read(site: IdentityHarness) -> None:
     assert site.admin("GET", f"{top}/colour/default").status == 403
     path = "/v3/domains/default/config/security_compliance"
     rules = site.demo("GET", path).body["config"]["security_compliance"]
-    assert rules == {"password_regex": None, "password_regex_description": None}
+    assert rules == {"password_regex": ".*", "password_regex_description": None}
     assert site.demo("GET", f"{path}/password_regex").status == 200
     assert site.demo("GET", f"{path}/lockout").status == 403
     other = site.make("domain", name="other-rules")

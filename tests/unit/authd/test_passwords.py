@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
+from authd.identity import users
 from core.auth.service_token import MACHINE_ID, ServiceIdentity, on_behalf
 from core.settings.identity import IdentitySettings
-from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness, Reply
+from tests.support.identity_harness import ADMIN_PROJECT, ANY_PASSWORD, IdentityHarness, Reply
 
 DAY_S = 86_400
 HarnessFactory = Callable[..., IdentityHarness]
@@ -23,6 +24,7 @@ def make(tmp_path: Path) -> Iterator[HarnessFactory]:
     harnesses: list[IdentityHarness] = []
 
     def build(**chosen: Any) -> IdentityHarness:
+        chosen.setdefault("password_regex", ANY_PASSWORD)
         harnesses.append(IdentityHarness(tmp_path, settings=IdentitySettings(**chosen)))
         return harnesses[0]
 
@@ -186,6 +188,27 @@ def test_password_cannot_change_before_minimum_age(make: HarnessFactory) -> None
     assert change_password(site, user, "two", "three").status == 400
     site.env.advance(2 * DAY_S + 1)
     assert change_password(site, user, "two", "three").status == 204
+
+
+def test_default_rule_applies_only_to_new_passwords(make: HarnessFactory) -> None:
+    site = make(password_regex="")
+    rejected = site.admin("POST", "/v3/users", {"user": {"name": "u", "password": "a"}})
+    assert rejected.status == 400
+    assert "at least 8 characters" in rejected.body["error"]["message"]
+    user = site.make("user", name="u", password="12345678")
+    path = f"/v3/users/{user['id']}"
+    assert site.admin("PATCH", path, {"user": {"password": "1234567"}}).status == 400
+    assert change_password(site, user, "12345678", "1234567").status == 400
+    rules = site.demo("GET", "/v3/domains/default/config/security_compliance").body["config"]
+    assert "8" in rules["security_compliance"]["password_regex"]
+
+    async def set_password_of_older_release() -> None:
+        hashed, now_us = await site.authority.hasher.hash_now("a"), site.authority.now_us() + 1
+        async with site.authority.database.write() as db:
+            await users.set_password(db, user["id"], hashed, now_us=now_us, self_service=False)
+
+    site.run(set_password_of_older_release())
+    assert site.login("u", "a").status == 201
 
 
 def test_weak_passwords_are_rejected_on_create_reset_and_change(make: HarnessFactory) -> None:
