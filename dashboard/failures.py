@@ -1,94 +1,113 @@
-"""The failed resources and firing alarms of a project, for the overview page."""
+"""The rules by which the overview recognizes a resource that needs attention. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from typing import NamedTuple
-from urllib.parse import quote, urlencode
+from collections.abc import Callable
+from typing import Any, NamedTuple
 
 from core.telemetry.alarm_text import reason_text
-from dashboard.pages.compute import servers, stacks
-from dashboard.pages.storage import volumes
-from dashboard.pages.telemetry import alarms
-from dashboard.request_context import PREFIX, PageRequest, raise_for_status
 
-LIMIT = 20
-"""Maximum number of failures that the overview requests per resource type."""
+Resource = dict[str, Any]
+# The statuses in which a database is expected to be unavailable.
+DATABASE_TRANSITIONS = frozenset(
+    {"NEW", "BUILD", "REBOOT", "REBUILD", "RESIZE", "PROMOTE", "EJECT", "DETACH", "UPGRADE"}
+    | {"SHUTDOWN"}
+)
 
 
-class Failure(NamedTuple):
-    """A resource that needs attention. `link` is the path of its console page."""
+class Problem(NamedTuple):
+    """A resource's problem. `predicate` follows the resource's name in the title."""
 
-    title: str
     reason: str
-    link: str
+    predicate: str = "has failed"
 
 
-def _link(page: str, resource_id: str) -> str:
-    return f"{PREFIX}/{page}/{quote(resource_id, safe='')}"
+class Diagnosis(NamedTuple):
+    """The way to find the problems of one resource type.
+
+    Attributes:
+        noun: The type's name at the start of a title.
+        query: The filters of the listing, in which `{project}` is the project's ID.
+    """
+
+    noun: str
+    problem_of: Callable[[Resource], Problem | None]
+    query: str = ""
 
 
-async def _failed_servers(context: PageRequest) -> list[Failure]:
-    path = f"{servers.API_PATH}/servers/detail?status=ERROR&limit={LIMIT}"
-    reply = raise_for_status(
-        servers.SERVICE, await context.call_api("GET", path, headers=servers.VERSION)
-    )
-    return [
-        Failure(
-            f"Server {server['name']} has failed",
-            server.get("fault", {}).get("message", "Its status is ERROR."),
-            _link("server", server["id"]),
-        )
-        for server in reply.body["servers"]
-    ]
+def _failed(status: str, reason: str | None = None) -> Problem:
+    return Problem(reason or f"Its status is {status}.")
 
 
-async def _failed_volumes(context: PageRequest) -> list[Failure]:
-    # Cinder filters by one status only, and has several error statuses.
-    body = await volumes.call_api(context, "GET", "/volumes/detail?sort=updated_at:desc&limit=200")
-    return [
-        Failure(
-            f"Volume {volume['name'] or volume['id']} has failed",
-            f"Its status is {volume['status']}.",
-            _link("volume", volume["id"]),
-        )
-        for volume in body["volumes"]
-        if volume["status"].startswith("error")
-    ][:LIMIT]
+def _server(server: Resource) -> Problem:
+    return _failed(server["status"], server.get("fault", {}).get("message"))
 
 
-async def _failed_stacks(context: PageRequest) -> list[Failure]:
-    body = await stacks.call_api(context, "GET", f"/stacks?status=FAILED&limit={LIMIT}")
-    return [
-        Failure(
-            f"Stack {stack['stack_name']} has failed",
-            stack["stack_status_reason"] or f"Its status is {stack['stack_status']}.",
-            _link("stack", stack["id"]),
-        )
-        for stack in body["stacks"]
-    ]
+def _stack(stack: Resource) -> Problem:
+    return _failed(stack["stack_status"], stack["stack_status_reason"])
 
 
-async def _firing_alarms(context: PageRequest) -> list[Failure]:
-    query = urlencode({"q.field": "state", "q.op": "eq", "q.value": "alarm", "limit": LIMIT})
-    reply = raise_for_status(
-        alarms.SERVICE, await context.call_api("GET", f"{alarms.API_PATH}/alarms?{query}")
-    )
-    return [
-        Failure(
-            f"Alarm {alarm['name']} is firing",
-            reason_text(alarm["state_reason"], alarm[f"{alarm['type']}_rule"]),
-            _link("alarm", alarm["alarm_id"]),
-        )
-        for alarm in reply.body
-    ]
+def _alarm(alarm: Resource) -> Problem:
+    return Problem(reason_text(alarm["state_reason"], alarm[f"{alarm['type']}_rule"]), "is firing")
 
 
-QUERIES: dict[str, Callable[[PageRequest], Awaitable[list[Failure]]]] = {
-    "alarms": _firing_alarms,
-    "servers": _failed_servers,
-    "volumes": _failed_volumes,
-    "stacks": _failed_stacks,
-}
-"""Queries, keyed by the console page that needs the same service. Each makes one API call, and
-raises RingstackError if the call fails."""
+def _block_storage(resource: Resource) -> Problem | None:
+    status = resource["status"]
+    return _failed(status, resource.get("fail_reason")) if status.startswith("error") else None
+
+
+def _image(image: Resource) -> Problem | None:
+    if image["status"] == "queued" and image.get("os_glance_failed_import"):
+        return Problem("The import of its data failed.")
+    return _failed("killed") if image["status"] == "killed" else None
+
+
+def _load_balancer(balancer: Resource) -> Problem | None:
+    if balancer["provisioning_status"] == "ERROR":
+        return _failed("ERROR", balancer.get("fault"))
+    if (status := balancer["operating_status"]) in {"ERROR", "DEGRADED"}:
+        return Problem(f"Its operating status is {status}.", "is not healthy")
+    return None
+
+
+def _database(instance: Resource) -> Problem | None:
+    fault = (instance.get("fault") or {}).get("message")
+    if instance["status"] == "ERROR":
+        return _failed("ERROR", fault)
+    if instance["status"] in DATABASE_TRANSITIONS or instance["operating_status"] == "HEALTHY":
+        return None
+    reason = fault or f"Its operating status is {instance['operating_status']}."
+    return Problem(reason, "is not healthy")
+
+
+def _database_backup(backup: Resource) -> Problem | None:
+    return _failed(backup["status"]) if backup["status"].endswith("FAILED") else None
+
+
+def _job_run(run: Resource) -> Problem | None:
+    """Report only an application's last run, because a user cannot delete a failed run."""
+    is_failed = run["is_latest"] and run["state"] == "FAILED"
+    return _failed("FAILED", run.get("stateDetails")) if is_failed else None
+
+
+def _machine(node: Resource) -> Problem | None:
+    state = node["provision_state"]
+    if node["fault"] or state == "error" or state.endswith("failed"):
+        return _failed(state, node["last_error"] or node["fault"])
+    return None
+
+
+def block_storage(noun: str) -> Diagnosis:
+    """Return the diagnosis of a Cinder type. Cinder filters by one error status only."""
+    return Diagnosis(noun, _block_storage, "sort=updated_at:desc")
+
+
+SERVERS = Diagnosis("Server", _server, "status=ERROR")
+STACKS = Diagnosis("Stack", _stack, "status=FAILED")
+ALARMS = Diagnosis("Alarm", _alarm, "q.field=state&q.op=eq&q.value=alarm")
+IMAGES = Diagnosis("Image", _image, "owner={project}")
+LOAD_BALANCERS = Diagnosis("Load balancer", _load_balancer)
+DATABASES = Diagnosis("Database", _database)
+DATABASE_BACKUPS = Diagnosis("Database backup", _database_backup)
+JOB_RUNS = Diagnosis("Spark job", _job_run)
+MACHINES = Diagnosis("Bare-metal node", _machine)

@@ -9,10 +9,10 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
+from urllib.parse import parse_qsl
 
 from core.errors import RingstackError
 from core.http.message import Response
-from dashboard import failures
 from dashboard.charts import ring_chart
 from dashboard.charts.capacity import capacity_chart
 from dashboard.pages.admin.common import (
@@ -30,11 +30,14 @@ from dashboard.request_context import (
     account_quota_bytes,
     raise_for_status,
 )
+from dashboard.resource_types import SOURCES, Source
 
 SLICES = 128
 ITEMS_MAX = 8
+SCAN_MAX = 200  # Resources of one type that are examined for failures.
 NEARLY_FULL_PERCENT = 80
 REDUNDANCY = "redundancy"  # This finding is a lasting property, so it has its own section.
+BACKUP_FINDINGS = ("backup", "recovery key", "restore")
 
 
 class AttentionItem(NamedTuple):
@@ -102,7 +105,7 @@ async def overview(context: PageRequest) -> Response:
 
     is_admin = context.session.is_admin
     failure_lists = asyncio.gather(
-        *(tried(page, partial(query, context)) for page, query in failures.QUERIES.items())
+        *(tried(source.page, partial(_failures, context, source)) for source in SOURCES.values())
     )
     account, compute, volumes, cloud, failed = await asyncio.gather(
         tried("buckets", lambda: context.objects("HEAD")),
@@ -117,11 +120,7 @@ async def overview(context: PageRequest) -> Response:
     disks = disks_of(cloud["ring"]["devices"]) if cloud else []
     items = [
         *(health_items(cloud) if cloud else ()),
-        *(
-            AttentionItem("bad", failure.title, failure.reason, failure.link, "View")
-            for group in failed
-            for failure in group or ()
-        ),
+        *(item for group in failed for item in group or ()),
         *limit_warnings(limits, is_admin=is_admin),
     ]
     items.sort(key=lambda item: item.severity != "bad")
@@ -145,6 +144,20 @@ async def overview(context: PageRequest) -> Response:
         if ring
         else None,
     )
+
+
+async def _failures(context: PageRequest, source: Source) -> list[AttentionItem]:
+    if (diagnosis := source.diagnosis) is None:
+        return []
+    filters = dict(parse_qsl(diagnosis.query.format(project=context.session.project_id)))
+    items = []
+    for resource in await source.listing(context, {"limit": str(SCAN_MAX), **filters}):
+        if problem := diagnosis.problem_of(resource):
+            result = source.to_result(resource)
+            title = f"{diagnosis.noun} {result.name} {problem.predicate}"
+            link = f"{PREFIX}/{result.page}"
+            items.append(AttentionItem("bad", title, problem.reason, link, "View"))
+    return items
 
 
 async def _limits(context: PageRequest, service: str, path: str) -> dict[str, int]:
@@ -261,10 +274,10 @@ def health_items(cloud: dict[str, Any]) -> list[AttentionItem]:
             continue
         reported.add(entry["name"])
         severity = "warn" if entry["good"] else "bad"
-        page = "cloud-backups" if entry["name"] == "backup" else "nodes"
-        items.append(
-            AttentionItem(severity, entry["name"], entry["text"], f"{PREFIX}/{page}", "View")
-        )
+        is_backup = entry["name"] in BACKUP_FINDINGS
+        title = entry["name"].capitalize() if is_backup else entry["name"]
+        link = f"{PREFIX}/{'cloud-backups' if is_backup else 'nodes'}", "View"
+        items.append(AttentionItem(severity, title, entry["text"], *link))
     if ring["staged"]:
         text = f"{'; '.join(ring['staged'][:3])}. These changes are not applied yet."
         link = f"{ring_url}/change", "Review plan"

@@ -121,6 +121,16 @@ class PageRequest:
             name: list(filter(None, values)) for name, values in fields.items() if any(values)
         }
 
+    def read_preview(self) -> bool:
+        """Return True if the query holds a form's current values, and use them as the form.
+
+        The page's script requests such a preview after each edit, to update the form's command.
+        """
+        if self.request.method != "GET" or "preview" not in self.query:
+            return False
+        self.form = parse_qs(self.request.query)
+        return True
+
     def field(self, name: str) -> str:
         """Return a form field, or "" if it is missing or empty."""
         return self.form.get(name, [""])[0]

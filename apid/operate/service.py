@@ -167,7 +167,7 @@ class Service:
         backups = await self.env.offload(
             partial(backup_findings, self.installation, self.env.wall_us())
         )
-        findings += [finding for finding in backups if not finding.good]
+        findings += [finding for finding in backups if finding.note or not finding.good]
         if self.installation.shared_settings.exists():
             from apid.operate.shared_settings_checks import check_shared_settings
 

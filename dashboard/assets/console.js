@@ -109,6 +109,24 @@ addEventListener("DOMContentLoaded", () => {
   const timer = setTimeout(() => form.requestSubmit(), 200);
   addEventListener("beforeunload", () => clearTimeout(timer));
 });
+// The first command of the page follows the values of a form. Until the server has built the command, its placeholders keep it from running.
+addEventListener("DOMContentLoaded", () => {
+  const form = document.querySelector("form[data-preview]"), block = document.querySelector(".cmd .c1");
+  if (!form) return;
+  const fallback = new URLSearchParams(location.search).has("preview") ? "" : block.textContent;
+  let edits = 0;
+  const update = async () => {
+    const edit = ++edits;
+    block.textContent = fallback;
+    await new Promise((resolve) => { setTimeout(resolve, 200); });
+    if (edit !== edits || !form.matches(":valid")) return;
+    const response = await fetch(`${form.dataset.preview}?preview=1&${new URLSearchParams(new FormData(form))}`, { redirect: "manual" }).catch(() => null);
+    const html = response?.ok && await response.text();
+    if (html && edit === edits) block.textContent = new DOMParser().parseFromString(html, "text/html").querySelector(".cmd .c1").textContent;
+  };
+  form.addEventListener("input", update);
+  addEventListener("pageshow", update);
+});
 let goKeyTime = -9999;
 addEventListener("keydown", (event) => {
   if (event.target.matches("input, textarea, select") || event.ctrlKey || event.metaKey || event.altKey) return;

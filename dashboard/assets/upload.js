@@ -5,8 +5,9 @@ const sessionNotice = tray.querySelector("[role=alert]"), unreachableNotice = do
 const { place: bucketUrl } = drop.dataset, prefix = decodeURIComponent(drop.dataset.prefix);
 const CONCURRENCY = 4, ATTEMPTS_MAX = 6, ROWS_MAX = 100, PART_BYTES = 16 * 2 ** 20, PARTS_MAX = 1000;
 const SVG = "http://www.w3.org/2000/svg";
-const files = [], activeRequests = new Set();
-let workers = 0, stopped = false, done = 0, failed = 0, fileCount = 0, sentBytes = 0, totalBytes = 0, lastSummaryTime = 0;
+const conflictNotice = document.getElementById("conflicts");
+const files = [], conflicts = [], activeRequests = new Set();
+let workers = 0, stopped = false, done = 0, failed = 0, skipped = 0, fileCount = 0, sentBytes = 0, totalBytes = 0, lastSummaryTime = 0;
 
 const pause = (seconds) => new Promise((resolve) => { setTimeout(resolve, seconds * 1000); });
 const readHead = (file, count) => file.slice(0, count).arrayBuffer().catch(() => { throw new Error("the file has changed or cannot be read"); });
@@ -35,12 +36,13 @@ const flush = async () => {
     batch.forEach((pending, index) => pending.resolve(urls[index]));
   } catch (error) { for (const pending of batch) pending.reject(error); }
 };
-const sendRequest = (url, method, body, type, onProgress) => new Promise((resolve, reject) => {
+const sendRequest = (url, method, body, type, onProgress, createOnly) => new Promise((resolve, reject) => {
   if (stopped && method !== "DELETE") throw new Error("cancelled"); // cancelled while waiting for a signature or a retry
   const request = new XMLHttpRequest();
   activeRequests.add(request);
   request.open(method, url);
   if (type) request.setRequestHeader("Content-Type", type);
+  if (createOnly) request.setRequestHeader("If-None-Match", "*"); // the store returns 412 instead of replacing an object
   if (onProgress) request.upload.onprogress = (event) => onProgress(event.loaded);
   request.onloadend = () => {
     activeRequests.delete(request);
@@ -50,11 +52,11 @@ const sendRequest = (url, method, body, type, onProgress) => new Promise((resolv
   };
   request.send(body);
 });
-const requestWithRetries = async (method, name, query, { body = null, type = "", onProgress, url = "" } = {}) => {
+const requestWithRetries = async (method, name, query, { body = null, type = "", onProgress, url = "", createOnly = false } = {}) => {
   for (let attempt = 1; ; attempt += 1) {
-    try { return await sendRequest(url || await sign(method, name, query), method, body, type, onProgress); } catch (error) {
+    try { return await sendRequest(url || await sign(method, name, query), method, body, type, onProgress, createOnly); } catch (error) {
       onProgress?.(0);
-      if (url && error.status === 403) return requestWithRetries(method, name, query, { body, type, onProgress });
+      if (url && error.status === 403) return requestWithRetries(method, name, query, { body, type, onProgress, createOnly });
       if (error.status === 0 && !stopped) { // browsers do not report the cause
         if (body instanceof Blob) await readHead(body, 1);
         unreachableNotice.hidden = false;
@@ -93,9 +95,9 @@ const contentType = async (file) => { // without a UTF-8 charset, browsers displ
 };
 const uploadFile = async (upload, onProgress) => {
   if (upload.error) throw new Error(`the file cannot be read (${upload.error.name})`);
-  const { file, name } = upload, type = await contentType(file);
+  const { file, name } = upload, type = await contentType(file), createOnly = !upload.replaces;
   if (await isUploaded(upload)) { onProgress(file.size); return; }
-  if (file.size <= PART_BYTES) { recordUpload(upload, (await requestWithRetries("PUT", name, {}, { body: file, type, onProgress, url: await presignedUrl(upload) })).getResponseHeader("ETag")); return; }
+  if (file.size <= PART_BYTES) { recordUpload(upload, (await requestWithRetries("PUT", name, {}, { body: file, type, onProgress, createOnly, url: await presignedUrl(upload) })).getResponseHeader("ETag")); return; }
   const partSize = Math.max(PART_BYTES, Math.ceil(file.size / PARTS_MAX));
   const resumeKey = storageKey(upload);
   let id = localStore.getItem(resumeKey);
@@ -131,7 +133,9 @@ const uploadFile = async (upload, onProgress) => {
   if (stopped) { await requestWithRetries("DELETE", name, { uploadId: id }, { url: await abortUrl }); localStore.removeItem(resumeKey); throw new Error("cancelled"); }
   for (const result of results) if (result.status === "rejected") throw result.reason;
   const parts = numbers.map((number) => `<Part><PartNumber>${number}</PartNumber><ETag>${partEtags.get(number)}</ETag></Part>`).join("");
-  const response = await requestWithRetries("POST", name, { uploadId: id }, { body: `<CompleteMultipartUpload>${parts}</CompleteMultipartUpload>`, type: "application/xml", url: await completeUrl });
+  // After a conflict, the parts remain until the user decides.
+  upload.discard = async () => { await requestWithRetries("DELETE", name, { uploadId: id }, { url: await abortUrl }); localStore.removeItem(resumeKey); };
+  const response = await requestWithRetries("POST", name, { uploadId: id }, { body: `<CompleteMultipartUpload>${parts}</CompleteMultipartUpload>`, type: "application/xml", createOnly, url: await completeUrl });
   if (!response.responseXML?.querySelector("CompleteMultipartUploadResult")) throw new Error("the object store did not complete the upload");
   localStore.removeItem(resumeKey);
   recordUpload(upload, response.responseXML.querySelector("ETag").textContent);
@@ -148,13 +152,16 @@ const addRow = (name) => {
   fill.setAttribute("height", "6"); fill.setAttribute("width", "0"); fill.classList.add("new");
   bar.append(fill); first.className = "grow"; first.title = name; first.append(name, bar); note.className = "n soft";
   return {
+    remove() { line.remove(); },
     share(fraction) { fill.setAttribute("width", String(100 * fraction)); note.textContent = `${Math.floor(100 * fraction)} %`; },
     end(text, bad) { bar.remove(); note.textContent = text; line.className = "over"; if (bad) { note.className = "n bad"; note.title = text; } },
   };
 };
 const showSummary = () => {
   lastSummaryTime = performance.now();
-  const text = fileCount ? `${done.toLocaleString()} of ${fileCount.toLocaleString()} stored${failed ? `, ${failed} failed` : ""}` : "";
+  const text = fileCount ? `${done.toLocaleString()} of ${fileCount.toLocaleString()} stored${failed ? `, ${failed} failed` : ""}${skipped ? `, ${skipped} skipped` : ""}` : "";
+  conflictNotice.hidden = !conflicts.length;
+  conflictNotice.querySelector("b").textContent = conflicts.length === 1 ? `“${conflicts[0].name.slice(prefix.length)}” already exists.` : `${conflicts.length.toLocaleString()} objects already exist.`;
   tray.querySelector("header span").textContent = `${text}, ${size(sentBytes)} of ${size(totalBytes)}`;
   taskStatus.textContent = workers ? `Uploading: ${text}` : text;
 };
@@ -164,12 +171,17 @@ const runWorker = async () => {
     const upload = files.shift(), { file, name } = upload, progressRow = addRow(name.slice(prefix.length));
     let previousBytes = 0;
     const onProgress = (count) => { sentBytes += count - previousBytes; previousBytes = count; progressRow.share(file.size ? count / file.size : 1); if (performance.now() - lastSummaryTime > 300) showSummary(); };
-    try { await uploadFile(upload, onProgress); done += 1; progressRow.end("stored"); } catch (error) { failed += 1; progressRow.end(stopped ? "cancelled" : error.message, !stopped); }
+    try { await uploadFile(upload, onProgress); done += 1; progressRow.end("stored"); } catch (error) {
+      if (error.status === 412) { onProgress(0); conflicts.push(Object.assign(upload, { progressRow })); progressRow.end("already exists"); } else { failed += 1; progressRow.end(stopped ? "cancelled" : error.message, !stopped); }
+    }
     showSummary();
   }
   workers -= 1;
+  reloadIfComplete();
+};
+const reloadIfComplete = () => {
   showSummary();
-  if (workers || failed || stopped) return;
+  if (workers || failed || stopped || conflicts.length) return;
   for (const key of Object.keys(sessionStore)) if (key.startsWith(`upload ${bucketUrl} `)) sessionStore.removeItem(key);
   sessionStore.setItem("uploaded", taskStatus.textContent); // shown after the page reloads
   location.reload();
@@ -183,6 +195,26 @@ const add = (uploads) => {
   for (let free = Math.min(CONCURRENCY - workers, files.length); free > 0; free -= 1) runWorker();
   showSummary();
 };
+
+const takeConflicts = () => { // removes them from the totals
+  for (const { file } of conflicts) totalBytes -= file.size;
+  return conflicts.splice(0);
+};
+conflictNotice.querySelector("[data-replace]").addEventListener("click", () => {
+  fileCount -= conflicts.length;
+  add(takeConflicts().map(({ file, name, progressRow }) => { progressRow.remove(); return { file, name, replaces: true }; }));
+});
+conflictNotice.querySelector("[data-skip]").addEventListener("click", async () => {
+  const uploads = takeConflicts();
+  skipped += uploads.length;
+  workers += 1;
+  showSummary();
+  for (const { discard, progressRow } of uploads) {
+    try { await discard?.(); progressRow.end("skipped"); } catch (error) { failed += 1; progressRow.end(error.message, true); }
+  }
+  workers -= 1;
+  reloadIfComplete();
+});
 
 // -- file sources
 
@@ -217,5 +249,5 @@ sessionStore.removeItem("uploaded");
 tray.querySelector("[data-stop]").addEventListener("click", () => { stopped = true; for (const upload of files.splice(0)) { fileCount -= 1; totalBytes -= upload.file.size; } for (const request of activeRequests) request.abort(); showSummary(); });
 // Navigation aborts uploads, so links open in a new tab during an upload. So do downloads, because Firefox aborts requests on those too.
 const navigations = document.querySelectorAll("a:not([target], [href^='#']), form[role=search], form.list");
-for (const navigation of navigations) navigation.addEventListener(navigation.href ? "click" : "submit", () => { navigation.target = workers ? "_blank" : ""; });
-addEventListener("beforeunload", (event) => { if (workers) event.preventDefault(); });
+for (const navigation of navigations) navigation.addEventListener(navigation.href ? "click" : "submit", () => { navigation.target = workers || conflicts.length ? "_blank" : ""; });
+addEventListener("beforeunload", (event) => { if (workers || conflicts.length) event.preventDefault(); });

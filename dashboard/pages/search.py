@@ -8,23 +8,13 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Sequence
-from typing import Any, NamedTuple
-from urllib.parse import urlencode
+from typing import NamedTuple
 
-from core.errors import Refused, RingstackError
+from core.errors import RingstackError
 from core.http.message import Response
-from dashboard.pages.identity.client import identity_client, is_forbidden
-from dashboard.pages.search_sources import (
-    BUCKETS,
-    IDENTITY_SOURCES,
-    SERVERS,
-    SOURCES,
-    Resource,
-    Result,
-    Source,
-)
 from dashboard.render import show
-from dashboard.request_context import PageRequest, raise_for_status
+from dashboard.request_context import PageRequest
+from dashboard.resource_types import SOURCES, Result, Source
 
 SCAN_MAX = 500  # Resources that one listing returns.
 GROUP_ROWS_MAX = 10  # Results per type when all types are searched.
@@ -33,7 +23,6 @@ CONCURRENCY = 5
 TIMEOUT_S = 10.0  # Per resource type.
 TERM_CHARS_MAX = 255
 ID_PREFIX_CHARS_MIN = 6  # Shorter terms, such as "db", would match IDs by accident.
-MICROVERSIONS = {"compute": "compute 2.79", "volume": "volume 3.60"}
 
 
 class Group(NamedTuple):
@@ -94,39 +83,18 @@ def matching(results: Sequence[Result], term: str) -> list[Result]:
 
 
 async def _search_type(context: PageRequest, kind: str, term: str) -> Group:
-    source = SOURCES[kind]
+    source, query = SOURCES[kind], {"limit": str(SCAN_MAX + 1)}
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            resources = await _list(context, source, {})
+            resources = await source.listing(context, query)
             is_partial = len(resources) > SCAN_MAX
             if is_partial and source.name_filter and term.isprintable():
                 # Nova's name filter is a regular expression.
-                name = f"(?i){re.escape(term)}" if source is SERVERS else term
-                resources += await _list(context, source, {source.name_filter: name})
+                name = f"(?i){re.escape(term)}" if kind == "servers" else term
+                resources += await source.listing(context, query | {source.name_filter: name})
     except TimeoutError:
         return Group(kind, source, failure=f"No response within {TIMEOUT_S:.0f} seconds.")
     except RingstackError as error:
-        if source in IDENTITY_SOURCES and isinstance(error, Refused) and is_forbidden(error):
-            return Group(kind, source)
         return Group(kind, source, failure=error.message)
     results = [source.to_result(resource) for resource in resources]
     return Group(kind, source, matching(results, term), is_partial)
-
-
-async def _list(context: PageRequest, source: Source, filters: dict[str, str]) -> list[Resource]:
-    """Return up to `SCAN_MAX` + 1 resources, or raise RingstackError."""
-    query = {"limit": str(SCAN_MAX + 1), **filters}
-    path = source.path.format(project=context.session.project_id)
-    target = f"{path}{'&' if '?' in path else '?'}{urlencode(query)}"
-    body: Any
-    if source is BUCKETS:
-        body = (await context.objects("GET", query={"format": "json", **query})).body or []
-    elif source in IDENTITY_SOURCES:
-        body = await (await identity_client(context)).request("GET", target)
-    else:
-        version = MICROVERSIONS.get(path.split("/")[1])
-        headers = {"OpenStack-API-Version": version} if version else {}
-        reply = await context.call_api("GET", target, headers=headers)
-        body = raise_for_status("The service", reply).body
-    resources: list[Resource] = body[source.collection] if source.collection else body
-    return resources

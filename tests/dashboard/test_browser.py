@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.dashboard import browser
-from tests.dashboard.cloud_resources import create_empty_objects
+from tests.dashboard.cloud_resources import CloudResources, create_empty_objects
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -132,11 +132,14 @@ def test_folder_upload_resumes_after_reload(page: Any, cloud: RunningCloud, tmp_
         "request", lambda request: sent.append(request.url) if request.method == "PUT" else None
     )
     page.locator("input[type=file][multiple]").set_input_files(files)
+    page.get_by_text("“replaced” already exists.").wait_for()
+    page.get_by_role("button", name="Replace", exact=True).click()
     page.get_by_role("link", name="refused", exact=True).wait_for()
     assert sorted(url.partition("?")[0].rpartition("/")[2] for url in sent) == [
         "refused",
         "removed",
         "replaced",
+        "replaced",  # The first attempt is conditional.
     ]
     assert page.evaluate("sessionStorage.length") == 0
 
@@ -413,3 +416,33 @@ def test_upload_survives_token_revocation(page: Any, cloud: RunningCloud, tmp_pa
     page.get_by_role("link", name="large", exact=True).wait_for()
     cloud.run("aws", "s3", "cp", "s3://outlived/large", tmp_path / "back")
     assert filecmp.cmp(tmp_path / "large", tmp_path / "back", shallow=False)
+
+
+@pytest.mark.parametrize("size", [1, 15 << 20, 20 << 20])
+def test_upload_asks_before_it_replaces_an_object(
+    page: Any, cloud: RunningCloud, tmp_path: Path, size: int
+) -> None:
+    """The object is created after the page has loaded. The largest file is a multipart upload."""
+    s3, bucket = CloudResources(cloud).s3, f"replace-{size}"
+    create_bucket(page, bucket)
+    s3.put_object(Bucket=bucket, Key="report", Body=b"first")
+    (tmp_path / "report").write_bytes(bytes(size))
+    for button, expected in (("Skip", b"first"), ("Replace", bytes(size))):
+        page.locator("input[type=file][multiple]").set_input_files(tmp_path / "report")
+        page.get_by_text("“report” already exists.").wait_for()
+        with page.expect_navigation():
+            page.get_by_role("button", name=button, exact=True).click()
+        assert s3.get_object(Bucket=bucket, Key="report")["Body"].read() == expected
+        assert "Uploads" not in s3.list_multipart_uploads(Bucket=bucket)
+
+
+def test_key_command_follows_the_form(page: Any, cloud: RunningCloud) -> None:
+    create_bucket(page, "only-this")
+    page.goto(f"{browser.origin_of(cloud)}/console/keys/new")
+    page.get_by_label("Name", exact=True).fill("reader")
+    page.locator(".cmd pre", has_text='"read-write"').wait_for()
+    page.get_by_role("radio", name="Selected buckets").check()
+    page.get_by_label("only-this").check()
+    page.locator("[name=permission][value=read]").check()
+    assert "read-write" not in page.locator(".cmd pre").inner_text()
+    page.locator(".cmd pre", has_text='"read", "buckets": ["only-this"]').wait_for()

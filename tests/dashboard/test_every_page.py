@@ -11,10 +11,10 @@ from urllib.parse import quote, urlencode
 import pytest
 
 from core.http.message import Request
-from dashboard import failures
 from dashboard.pages.storage.folders import Row
 from dashboard.render import compress, render_anonymous
 from dashboard.request_context import ConsoleContext, PageRequest
+from dashboard.resource_types import SOURCES
 from dashboard.routes import PAGES
 from dashboard.session import Session
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
@@ -51,7 +51,7 @@ def test_pages_make_few_api_calls(site: ConsoleHarness) -> None:
                 assert user.get(f"/console{path}").status == 200
                 call_counts[path] = max(call_counts.get(path, 0), len(site.calls))
     # The overview also queries each service for failures, all at the same time.
-    call_counts["/overview"] -= len(failures.QUERIES)
+    call_counts["/overview"] -= sum(bool(source.diagnosis) for source in SOURCES.values())
     # The launch form concurrently queries the hosts and the options of its five lists.
     call_counts["/servers/new"] -= 1
     # The load balancer form also has five lists, one of which needs two queries.

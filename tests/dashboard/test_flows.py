@@ -56,7 +56,7 @@ class Flow(NamedTuple):
     """One action, which can be done through a form or a command.
 
     Both open `page` and click the controls in `first`. The form then fills `fields` and presses
-    `button`. The command is that of `tab`, with `words` replacing its upper-case placeholders.
+    `button`. The command is that of `tab`, with `words` replacing its placeholders.
     """
 
     page: str
@@ -82,38 +82,45 @@ FLOWS = {
     "bucket": Flow("buckets", "Create bucket", "create", "bucket", NAME_FIELD),
     "upload": Flow(BUCKET, "Upload files…", "upload", "bucket", "file={files}/*", "FOLDER={files}"),
     "download": Flow(OBJECT, "Download", "download", "got"),
-    "link": Flow(OBJECT, "Create presigned URL", "presign", "link"),
+    "link": Flow(
+        OBJECT, "Create presigned URL", "presign", "link", "duration=1 unit=hours", "SECONDS=3600",
+    ),
     "object deleted": delete_flow(BUCKET, "bucket", "it's here"),
     "bucket deleted": Flow(BUCKET, "Delete this bucket", "delete", "bucket"),
     "key": Flow("keys/new", "Create access key", "create", "key", NAME_FIELD),
     "key deleted": Flow(
         "keys", "Delete…", "delete S3 key", "key", "", "KEY={key}", ("Select {name}",), "Delete",
     ),
-    "credential": Flow("keys", "Create", "create", "credential", NAME_FIELD),
+    "credential": Flow(
+        "keys", "Create", "create", "credential", NAME_FIELD,
+        "ROLE=member OTHER_ROLE=reader TIME={next_week}",
+    ),
     "credential deleted": Flow("keys", "Delete", "delete", "credential", first=("Select {name}",)),
     "project": Flow("projects", "Create project", "create", "project", NAME_FIELD),
     "colleague": Flow(
-        "project/{project}", "Add member", "add member", "user role", NAME_FIELD,
+        "project/{project}", "Add member", "add member", "user role", NAME_FIELD, "ROLE=member",
     ),
     "group": Flow("users", "Create group", "create group", "group", NAME_FIELD),
     "group joined": Flow("group/{group}", "Add user", "add user", "members", NAME_FIELD),
     "group left": Flow("group/{group}", "Remove", "remove", "members", first=("Select {name}",)),
     "locked out": Flow("user/{user}", "Disable", "disable", "user"),
     "role taken": Flow(
-        "project/{project}", "Remove role", "remove role", "role",
+        "project/{project}", "Remove role", "remove role", "role", "", "ROLE=member",
         first=("Select member of {name}",),
     ),
     "group let in": Flow(
-        "project/{project}", "Add member", "add group", "role", NAME_FIELD,
+        "project/{project}", "Add member", "add group", "role", NAME_FIELD, "ROLE=member",
         first=("More options", "This is an existing group"),
     ),
     "user deleted": delete_flow("users", "user"),
     "limits": Flow(
         "project/{project}/limits", "Update quotas", "update", "limits",
         "Servers.cores=40 Volumes.volumes=20 Networks.network=10",
+        "CORES=40 VOLUMES=20 NETWORKS=10",
     ),
     "limit of objects": Flow(
         "project/{project}/limits", "Update quotas", "objects", "limits", "Objects.bytes=5",
+        "BYTES=5000000000",
     ),
     "image of a file": Flow(
         "images/new", "Upload", "file", "image", "name={name} file={disk}",
@@ -126,12 +133,18 @@ FLOWS = {
         "image/{image}", "Stop sharing", "unshare", "shares", "", "PROJECT=demo",
         ("Select {demo}",),
     ),
-    "image opened": Flow("image/{image}", "Update", "visibility", "image", "visibility=community"),
+    "image opened": Flow(
+        "image/{image}", "Update", "visibility", "image", "visibility=community",
+        "VISIBILITY=community",
+    ),
     "image deleted": Flow("image/{image}", "Delete", "delete", "image", first=("Delete…",)),
     "image of an address": Flow(
         "images/new", "Import", "URL", "image", "name={name} url={url}", "FORMAT=raw URL={url}",
     ),
-    "network": Flow("networks", "Create network", "create", "network subnet port", NAME_FIELD),
+    "network": Flow(
+        "networks", "Create network", "create", "network subnet port", NAME_FIELD,
+        "CIDR={free_range} ROUTER={way}",
+    ),
     "router left": Flow(
         ROUTER, "Remove interface…", "remove interface", "port", "", "SUBNET={name}",
         ("Select {gateway}",), "Remove interface",
@@ -142,13 +155,16 @@ FLOWS = {
     "security group": Flow("security-groups", "Create group", "create", "guard", NAME_FIELD),
     "rule": Flow(
         SECURITY_GROUP, "Add rule", "add rule", "guard", "port=22 source=range range=192.0.2.0/24",
-        "CIDR=192.0.2.0/24",
+        "CIDR=192.0.2.0/24 PROTOCOL=tcp PORT=22",
     ),
     "rule ended": Flow(
         SECURITY_GROUP, "Delete rules…", "delete rule", "guard", "", "RULE={rule}",
         ("Select SSH from 192.0.2.0/24",), "Delete rules",
     ),
-    "flavor": Flow("flavors", "Create flavor", "create", "flavor", NAME_FIELD),
+    "flavor": Flow(
+        "flavors", "Create flavor", "create", "flavor", NAME_FIELD,
+        "VCPUS=1 RAM_MB=1024 DISK_GB=10",
+    ),
     "flavor deleted": delete_flow("flavors", "flavor"),
     "server": Flow(
         "servers/new", "Create", "create", "server",
@@ -170,7 +186,9 @@ FLOWS = {
         f"{SERVER}/security-groups", "Remove {name}", "remove", "server", "", "GROUP={name}",
         sure="Remove",
     ),
-    "address": Flow(f"{SERVER}/floating-ip", "Associate", "allocate", "address"),
+    "address": Flow(
+        f"{SERVER}/floating-ip", "Associate", "allocate", "address", "", "EXTERNAL_NETWORK=public",
+    ),
     "address detached": Flow(
         "addresses", "Disassociate…", "disassociate", "address", "", "ADDRESS={address}",
         sure="Disassociate",
@@ -188,14 +206,14 @@ FLOWS = {
     "alarm": Flow(
         "alarms/new", "Create alarm", "CPU", "alarm",
         "name={name} resource={server} url=https://example.org/hook",
-        "SERVER={server} URL=https://example.org/hook",
+        "SERVER={server} URL=https://example.org/hook OPERATOR=gt THRESHOLD=80 PERIODS=5",
     ),
     "alarm edited": Flow(
         "alarm/{alarm}/edit", "Save", "threshold", "alarm", "threshold=90", "THRESHOLD=90",
     ),
     "alarm disabled": Flow("alarm/{alarm}", "Disable", "disable", "alarm"),
     "alarm deleted": delete_flow("alarms", "alarm"),
-    "volume": Flow("volumes", "Create volume", "create", "volume", NAME_FIELD),
+    "volume": Flow("volumes", "Create volume", "create", "volume", NAME_FIELD, "SIZE_GB=10"),
     "attached by its server": Flow(
         SERVER, "Attach", "attach", "volume", "volume={volume}", "VOLUME={name}",
     ),
@@ -210,7 +228,7 @@ FLOWS = {
     ),
     "detached": Flow(VOLUME, "Detach…", "detach", "volume", sure="Detach"),
     "gone back": Flow(VOLUME, "Revert", "revert", "volume", first=("Revert to “{name}”…",)),
-    "grown": Flow(VOLUME, "Extend", "extend", "volume", "size=11"),
+    "grown": Flow(VOLUME, "Extend", "extend", "volume", "size=11", "SIZE_GB=11"),
     "backup restored": Flow(
         "backups", "Create volume", "restore", "volume backup", "",
         "BACKUP={name} NAME='{name} restored'",
@@ -346,6 +364,10 @@ def get_staged_disks(twin: Twin) -> Any:
 
 
 PLACEHOLDER_LOOKUPS: dict[str, Callable[[Twin], Any]] = {
+    "next_week": lambda _: time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(time.time() + 7 * 86400)),
+    "free_range": lambda twin: twin.things.visitor.get("/console/networks").values(
+        "//input[@name='range']/@value"
+    )[0],
     "device": lambda twin: get_staged_disks(twin)[0]["name"],
     "gateway": lambda twin: twin.rows("subnet")[0]["gateway_ip"],
     "rule": lambda twin: next(
@@ -452,9 +474,13 @@ def submit_form(page: Any, flow: Flow, twin: Twin) -> None:
 def run_displayed_command(page: Any, flow: Flow, twin: Twin, cloud: RunningCloud) -> None:
     tab = page.locator(".cmd label").get_by_text(flow.tab, exact=True)
     tab.click()
+    if page.locator("form[data-preview]").count():
+        for name, value in parse_pairs(flow.fields, twin).items():
+            page.locator(f"form[data-preview] [name={name}]").fill(value)
+        page.locator(".cmd .c1", has_not_text="<FILE>").wait_for()
     command = tab.locator("xpath=../..").locator("pre:visible").inner_text()
     for word, value in ({"NAME": twin.name} | parse_pairs(flow.words, twin)).items():
-        command = re.sub(rf"\b{word}\b", shlex.quote(value), command)
+        command = command.replace(f"<{word}>", shlex.quote(value))
     twin.said = run_in_terminal(command, cloud, twin.home)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, quote, urlencode, urlsplit
@@ -11,6 +12,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from core.auth.s3_signature import FOR_ORIGIN
+from dashboard.pages.storage import permissions
 from dashboard.pages.storage.object_deletion import DELETE_BATCH_SIZE
 from dashboard.pages.storage.objects import TEXT_PREVIEW_BYTES
 from dashboard.request_context import encode_form_name
@@ -290,19 +292,26 @@ def test_login_link_works_once(cloud: RunningCloud) -> None:
 
 
 @pytest.mark.long
-def test_displayed_bucket_commands_work(admin: ConsoleClient, cloud: RunningCloud) -> None:
-    """Each command runs unmodified in a shell, and its page then shows the effect."""
+def test_displayed_bucket_commands_work(
+    admin: ConsoleClient, cloud: RunningCloud, tmp_path: Path
+) -> None:
+    """Each command runs once its placeholders are filled, and its page then shows the effect."""
     name, bucket_path = "by-command", "/console/bucket/by-command"
     admin.post("/console/buckets", name=name)
 
-    def run_commands(page: str, *chosen: int) -> str:
+    values = {"MODE": "GOVERNANCE", "DAYS": "30", "ALGORITHM": "AES256", "DATE": "2100-01-01"}
+    values |= {"INDEX": "index.html", "ERROR_PAGE": "error.html", "FILE": "file"}
+
+    def run_commands(page: str, *chosen: int, file: object = None) -> str:
+        (tmp_path / "file").write_text(json.dumps(file))
         commands = [
             snippet
             for snippet in admin.get(page).values("//pre/text()")
             if snippet.startswith("aws ")
         ]
         for at in chosen or range(len(commands)):
-            cloud.run("bash", "-c", f"set -e\n{commands[at]}")
+            command = re.sub("<([A-Z_]+)>", lambda match: values[match[1]], commands[at])
+            cloud.run("bash", "-ec", command, cwd=tmp_path)
         return admin.get(page).main
 
     assert "Versioning is enabled" in run_commands(f"{bucket_path}/versions", 0, 1)
@@ -316,12 +325,16 @@ def test_displayed_bucket_commands_work(admin: ConsoleClient, cloud: RunningClou
     run_commands(versions[1], 2)
     listed = admin.get(f"{bucket_path}/object?name=it's").values("//td/a[contains(., 'UTC')]/@href")
     assert len(listed) == 3  # One version was restored and one removed.
+    policy = {"Statement": [permissions.public_read(name, "public/")]}
     assert "Everyone may read objects with the prefix “public/”" in run_commands(
-        f"{bucket_path}/access", 0
+        f"{bucket_path}/access", 1, 0, file=policy
     )
-    assert "Only members of admin have access" in run_commands(f"{bucket_path}/access", 1, 2)
-    assert "objects expire after 30 days" in run_commands(f"{bucket_path}/lifecycle")
-    assert "https://app.example.org GET, HEAD" in run_commands(f"{bucket_path}/website")
+    assert "Only members of admin have access" in run_commands(f"{bucket_path}/access", 2, 3)
+    assert "objects expire after 30 days" in run_commands(
+        f"{bucket_path}/lifecycle?preview=1&days=30"
+    )
+    cors = {"CORSRules": [{"AllowedOrigins": ["https://app.test"], "AllowedMethods": ["GET"]}]}
+    assert "https://app.test GET" in run_commands(f"{bucket_path}/website", file=cors)
     cloud.run("aws", "s3", "rm", f"s3://{name}/it's")
     assert "None found" in run_commands(f"{bucket_path}/versions?show=deleted")
 
@@ -353,9 +366,6 @@ def test_commands_treat_object_names_literally(
     admin.post(f"{bucket_path}/delete", object=[encode_form_name(name)], sure="yes")
     run(f"{bucket_path}/versions?show=deleted", "delete-object")
     assert "None found" in admin.get(f"{bucket_path}/versions?show=deleted").main
-    admin.post(f"{bucket_path}/website/serve", index="index.html", error=name)
-    run(f"{bucket_path}/website", "index.html")
-    assert admin.get(f"{bucket_path}/website").values("//input[@name='error']/@value") == [name]
 
 
 def test_commands_use_the_domain_of_their_page(admin: ConsoleClient, cloud: RunningCloud) -> None:
@@ -368,7 +378,7 @@ def test_commands_use_the_domain_of_their_page(admin: ConsoleClient, cloud: Runn
         for snippet in admin.get("/console/people").values("//pre/text()")
         if "--group" in snippet
     ]
-    cloud.run("bash", "-c", command.replace("NAME", "staff"))
+    cloud.run("bash", "-c", command.replace("<NAME>", "staff").replace("<ROLE>", "member"))
     assert "staff member" in admin.get("/console/people").main
 
 
@@ -377,7 +387,7 @@ def test_displayed_set_mapping_command_works(admin: ConsoleClient, cloud: Runnin
     admin.post("/console/providers", name="firm", issuer="https://firm.test", claim="email")
     admin.post("/console/mappings", name="later")
     command = admin.get("/console/provider/firm").values("//pre[@class='c3']/text()")[0]
-    cloud.run("bash", "-c", command.replace("MAPPING", "later").replace("PROTOCOL", "openid"))
+    cloud.run("bash", "-c", command.replace("<MAPPING>", "later").replace("<PROTOCOL>", "openid"))
     assert admin.get("/console/provider/firm").values("//main//option[@selected]/text()") == [
         "later"
     ]

@@ -32,7 +32,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
 def member(site: ConsoleHarness) -> ConsoleUser:
     """A member whose other pages, and the telemetry poll, have not started the queue daemon."""
     user = ConsoleUser(site, "demo", "demo")
-    for path in ("overview", "limits", "search?q=orders"):
+    for path in ("overview", "limits"):
         assert user.get(f"/console/{path}").status == 200
     poll(site)
     assert site.queues.service is None

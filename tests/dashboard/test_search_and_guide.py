@@ -15,7 +15,7 @@ from dashboard import guide_links, markdown
 from dashboard.app import Console
 from dashboard.pages import search
 from dashboard.pages.documentation import load_document, published_files
-from dashboard.pages.search_sources import SOURCES, Result
+from dashboard.resource_types import SOURCES, Result
 from dashboard.routes import PAGES, find_route
 from tests.dashboard.console_client import LoadedPage
 from tests.support.console_harness import SECRETS, ConsoleHarness, ConsoleUser, check_page
@@ -69,7 +69,7 @@ def test_search_covers_the_other_resource_types(site: ConsoleHarness, admin: Con
     create(f"/orchestration/v1/{project}/stacks", "", stack_name=name, template=template)
     create("/alarming/v2/alarms", "", name=name, type="event", event_rule={"event_type": "x"})
     assert search_for(admin, name).values(GROUPS) == [
-        *("Volumes", "Volume snapshots", "Images", "Key pairs", "Stacks", "Alarms")
+        *("Key pairs", "Volumes", "Volume snapshots", "Images", "Stacks", "Alarms")
     ]
     external = create("/network/v2.0/networks", "network", **{"router:external": True})["id"]
     create(
@@ -138,7 +138,7 @@ def test_failed_service_is_reported(
     monkeypatch.setattr(site, "console", Console(site.site._replace(apis=without_network)))
     page = search_for(admin, "shop")
     assert page.values(GROUPS) == ["Buckets", "Users", "Projects"]
-    assert "Routers could not be searched. The service returned 503: Down for" in page.main
+    assert "Routers could not be searched. The network service returned 503: Down for" in page.main
 
 
 def assert_resolves(link: str) -> None:

@@ -15,7 +15,8 @@ from dashboard.request_context import PREFIX, PageRequest, raise_for_status
 PAGE_SIZE = 50  # The largest page of EMR Serverless.
 
 
-async def _call_api(context: PageRequest, method: str, path: str) -> Any:
+async def call_api(context: PageRequest, method: str, path: str) -> Any:
+    """Call the API below `/applications`. Raises the errors of `raise_for_status`."""
     reply = await context.call_api(method, f"/emr-serverless/applications{path}")
     return raise_for_status("The data-processing service", reply).body
 
@@ -26,14 +27,14 @@ def _run_path(context: PageRequest) -> str:
 
 async def jobs(context: PageRequest) -> Response:
     """Render the job runs of the application in the query, by default the newest application."""
-    listing = (await _call_api(context, "GET", f"?maxResults={PAGE_SIZE}"))["applications"]
+    listing = (await call_api(context, "GET", f"?maxResults={PAGE_SIZE}"))["applications"]
     applications = sorted(listing, key=lambda application: -application["createdAt"])
     selected = context.query.get("application") or (applications[0]["id"] if applications else "")
     page: dict[str, Any] = {"jobRuns": []}
     if selected:
         marker = {"nextToken": context.query["after"]} if "after" in context.query else {}
         query = urlencode({"maxResults": PAGE_SIZE, **marker})
-        page = await _call_api(context, "GET", f"/{quote(selected, safe='')}/jobruns?{query}")
+        page = await call_api(context, "GET", f"/{quote(selected, safe='')}/jobruns?{query}")
     return await show(
         context,
         "spark-jobs.html",
@@ -48,7 +49,7 @@ async def job(context: PageRequest) -> Response:
     """Render a job run with the ends of its standard output and standard error."""
     path = _run_path(context)
     run, output = await asyncio.gather(
-        _call_api(context, "GET", path), _call_api(context, "GET", f"{path}/output")
+        call_api(context, "GET", path), call_api(context, "GET", f"{path}/output")
     )
     return await show(context, "spark-job.html", run=run["jobRun"], output=output)
 
@@ -57,9 +58,9 @@ async def cancel(context: PageRequest) -> Response:
     """Cancel a job run after a confirmation."""
     back = f"{PREFIX}/spark-job/{path_id(context, 'application')}/{path_id(context, 'run')}"
     if context.field("sure") != "yes":
-        run = (await _call_api(context, "GET", _run_path(context)))["jobRun"]
+        run = (await call_api(context, "GET", _run_path(context)))["jobRun"]
         title = f"Cancel job {run.get('name') or run['jobRunId']}?"
         warning = "Its servers and unfinished uploads are deleted. Completed objects remain."
         return await confirm(context, title, warning, "Cancel job", back)
-    await _call_api(context, "DELETE", _run_path(context))
+    await call_api(context, "DELETE", _run_path(context))
     return login.redirect(back)

@@ -55,7 +55,6 @@ async def keys(
         new_secret=new_key,
         credential=credential,
         lifetimes=list(LIFETIMES_DAYS),
-        soonest=_time_after(context, min(filter(None, LIFETIMES_DAYS.values()))),
         message=message,
         name=context.field("name") if message else "",
         api_url=context.request.site + keys_path(context.session.user_id),

@@ -35,6 +35,7 @@ def _today(context: PageRequest) -> str:
 
 async def new_key(context: PageRequest, message: str = "") -> Response:
     """Render the form. The query can preselect a `bucket`, a `permission` and a `user`."""
+    api_body = _api_body(context) if context.read_preview() else ""
     session, owner = context.session, await _owner(context)
     query = {"format": "json", "limit": str(BUCKETS_SHOWN_MAX + 1)}
     listed = [row["name"] for row in (await context.objects("GET", query=query)).body or []]
@@ -47,8 +48,6 @@ async def new_key(context: PageRequest, message: str = "") -> Response:
     }
     fields = ("name", "permission", "scope", "more_buckets", "expires")
     form = {name: context.field(name) or defaults.get(name, "") for name in fields}
-    example = {"name": "NAME", "project_id": session.project_id, "permission": form["permission"]}
-    example_scope = {"buckets": chosen} if chosen else {}
     return await show(
         context,
         "new-key.html",
@@ -60,9 +59,18 @@ async def new_key(context: PageRequest, message: str = "") -> Response:
         has_more_buckets=len(listed) > BUCKETS_SHOWN_MAX,
         today=_today(context),
         api_path=key_client.keys_path(owner["id"]),
-        api_body=json.dumps({"access_key": example | example_scope}),
+        api_body=api_body,
         message=message,
     )
+
+
+def _api_body(context: PageRequest) -> str:
+    """Return the request body that the form would send, or "" while the form is invalid."""
+    try:
+        attributes = _attributes(context)
+    except Refused:
+        return ""
+    return json.dumps({"access_key": attributes | {"project_id": context.session.project_id}})
 
 
 def _attributes(context: PageRequest) -> dict[str, Any]:

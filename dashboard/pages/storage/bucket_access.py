@@ -81,7 +81,6 @@ async def bucket_access(
         is_drafted=bool(drafted),
         message=message,
         templates=TEMPLATES,
-        example=json.dumps(_policy_of(permissions.public_read(bucket.name, "public/"))),
     )
 
 

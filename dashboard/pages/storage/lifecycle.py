@@ -14,7 +14,6 @@ from typing import Any, NamedTuple
 from core.errors import NotFound, Refused
 from core.http.message import Response
 from dashboard import login
-from dashboard.form_values import is_number
 from dashboard.pages.storage.bucket_paths import bucket_url
 from dashboard.pages.storage.folders import describe_count
 from dashboard.pages.storage.s3_client import Element, bucket_of, element
@@ -28,6 +27,8 @@ NUMBER_LABELS = {
     "newest": "the noncurrent versions to retain",
     "uploads": "the days until incomplete uploads are aborted",
 }
+# Elements that the `aws` CLI represents as integers.
+CLI_INTEGERS = re.compile(r"(Noncurrent)?Days.*|NewerNoncurrentVersions|ObjectSize.+")
 
 
 class Rule(NamedTuple):
@@ -45,19 +46,20 @@ async def lifecycle(context: PageRequest, message: str = "") -> Response:
     config, versioning = await asyncio.gather(
         bucket.configuration("lifecycle"), bucket.configuration("versioning")
     )
-    form = {name: context.field(name) if message else "" for name in FIELDS}
-    example = example_of(form if message else form | {"days": "30", "uploads": "7"})
+    is_preview = context.read_preview()
+    form = {name: context.field(name).strip() for name in FIELDS}
+    rules = config.find_all("Rule") if config else []
     return await show(
         context,
         "lifecycle.html",
         400 if message else 200,
         bucket=bucket.name,
         resource_url=bucket_url(bucket.name),
-        rules=[describe_rule(rule) for rule in config.find_all("Rule")] if config else [],
+        rules=[describe_rule(rule) for rule in rules],
         keeps_versions=bool(versioning and versioning.text_at("Status")),
         form=form,
         message=message,
-        example=json.dumps({"Rules": [example]}),
+        configuration=cli_configuration(rules, form) if is_preview else "",
     )
 
 
@@ -131,16 +133,28 @@ def new_rule(form: dict[str, str]) -> Element:
     return element("Rule", *parts)
 
 
-def example_of(form: dict[str, str]) -> dict[str, Any]:
-    """Return the form's rule in the JSON format of the `aws` CLI."""
-    rule: dict[str, Any] = {"Status": "Enabled", "Filter": {"Prefix": form["below"]}}
-    if is_number(form["days"]):
-        rule["Expiration"] = {"Days": int(form["days"])}
-    if is_number(form["old_days"]):
-        rule["NoncurrentVersionExpiration"] = {"NoncurrentDays": int(form["old_days"])}
-    if is_number(form["uploads"]):
-        rule["AbortIncompleteMultipartUpload"] = {"DaysAfterInitiation": int(form["uploads"])}
-    return rule
+def cli_configuration(rules: list[Element], form: dict[str, str]) -> str:
+    """Return `rules` and the form's rule as JSON for the `aws` CLI, or "" for an invalid form."""
+    try:
+        return json.dumps({"Rules": [_cli_value(rule) for rule in (*rules, new_rule(form))]})
+    except Refused:
+        return ""
+
+
+def _cli_value(source: Element) -> Any:
+    if CLI_INTEGERS.fullmatch(source.name):
+        return int(source.text)
+    if source.name == "ExpiredObjectDeleteMarker":
+        return source.text == "true"
+    if not source.children and source.name not in {"Filter", "And"}:
+        return source.text
+    fields: dict[str, Any] = {}
+    for child in source.children:
+        if child.name.endswith("Transition") or (source.name, child.name) == ("And", "Tag"):
+            fields.setdefault(f"{child.name}s", []).append(_cli_value(child))
+        else:
+            fields[child.name] = _cli_value(child)
+    return fields
 
 
 def describe_rule(rule: Element) -> Rule:

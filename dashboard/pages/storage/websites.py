@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from urllib.parse import urlsplit
 
 from core.errors import NotFound, Refused
@@ -46,16 +45,6 @@ async def website(context: PageRequest, message: str = "", failed_action: str = 
         origin=form("origin"),
         message=message,
         about=failed_action,
-        example=json.dumps(
-            {
-                "CORSRules": [
-                    {
-                        "AllowedOrigins": ["https://app.example.org"],
-                        "AllowedMethods": ["GET", "HEAD"],
-                    }
-                ]
-            }
-        ),
     )
 
 

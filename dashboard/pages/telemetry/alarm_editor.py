@@ -60,26 +60,24 @@ def _kind(context: PageRequest) -> str:
     return next((kind for kind in candidates if kind in offered), "server")
 
 
-def _create_commands(context: PageRequest, kind: str, action: str) -> dict[str, str]:
-    """Return the command for each metric, with the form's defaults."""
-    resource = f"{context.session.project_id}_BUCKET" if kind == "bucket" else kind.upper()
+def create_commands(context: PageRequest, kind: str, action: str) -> dict[str, str]:
+    """Return the command for each metric, with a placeholder for each field of the form."""
+    resource = f"{context.session.project_id}_<BUCKET>" if kind == "bucket" else f"<{kind.upper()}>"
     commands = {}
     for name, metric in METRICS[kind].items():
-        alarm_type, rule = rule_for(kind, name, Target("", resource, "SERVER-DEVICE"))
-        selection = (
-            f"--query {shell(rule['query'])}" if "query" in rule else f"--resource-id {resource}"
-        )
-        threshold = DEFAULT_THRESHOLD if name == "cpu_util" else "THRESHOLD"
-        periods = DEFAULT_MINUTES * 60 // metric.granularity_s
+        alarm_type, rule = rule_for(kind, name, Target("", resource, "<SERVER>-<DEVICE>"))
+        # A placeholder stops the shell only outside of quotes.
+        query = shell(rule.get("query", "")).replace("<", "'<").replace(">", ">'")
+        selection = f"--query {query}" if "query" in rule else f"--resource-id {resource}"
         lines = (
-            "openstack alarm create --name NAME",
+            "openstack alarm create --name <NAME>",
             f"--type {alarm_type}",
             f"--resource-type {metric.resource_type}",
             selection,
             f"--metric {name}",
             f"--aggregation-method {metric.aggregation}",
-            f"--granularity {metric.granularity_s} --evaluation-periods {periods}",
-            f"--comparison-operator gt --threshold {threshold}",
+            f"--granularity {metric.granularity_s} --evaluation-periods <PERIODS>",
+            "--comparison-operator <OPERATOR> --threshold <THRESHOLD>",
             f"--alarm-action {action}",
         )
         note = f"\n# 1 {metric.unit} is a threshold of {metric.scale}." * (metric.scale != 1)
@@ -112,7 +110,7 @@ async def new_alarm(context: PageRequest, message: str = "") -> Response:
         targets=targets,
         comparisons=alarm_text.COMPARISONS,
         has_mail=has_mail,
-        commands=_create_commands(context, kind, "mailto:ADDRESS" if has_mail else "URL"),
+        commands=create_commands(context, kind, "mailto:<ADDRESS>" if has_mail else "<URL>"),
         message=message,
     )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import zipfile
 from typing import Any
 from urllib.request import urlopen
@@ -33,11 +34,11 @@ def keys_of(resources: CloudResources, bucket: str) -> list[str]:
 
 
 def run_command(page: Any, cloud: RunningCloud, tab_name: str, name: str = "") -> str:
-    """Run a displayed command with `name` in place of NAME, and return its output."""
+    """Run a displayed command with `name` in place of its placeholder, and return its output."""
     tab = page.locator(".cmd label").get_by_text(tab_name, exact=True)
     tab.click()
     command = tab.locator("xpath=../..").locator("pre:visible").inner_text()
-    return cloud.run("bash", "-ec", command.replace("NAME", name) if name else command).stdout
+    return cloud.run("bash", "-ec", re.sub("<[A-Z]+>", name, command)).stdout
 
 
 def test_erasure_coded_bucket_with_a_folder(
@@ -133,7 +134,7 @@ def test_link_for_ninety_days(page: Any, cloud: RunningCloud, resources: CloudRe
     page.get_by_label("Unit of time").select_option("days")
     press(page, "Create presigned URL")
     link = page.get_by_role("status").locator("pre").inner_text()
-    for url in (link, run_command(page, cloud, "presign").strip()):
+    for url in (link, run_command(page, cloud, "presign", "3600").strip()):
         with urlopen(url, timeout=60) as response:
             assert response.read() == b"hello"
 
