@@ -22,6 +22,7 @@ from dashboard.pages.admin.common import (
     find_outages,
     headline,
 )
+from dashboard.pages.resource_types import SOURCES, Source
 from dashboard.render import show, size
 from dashboard.request_context import (
     PREFIX,
@@ -30,7 +31,6 @@ from dashboard.request_context import (
     account_quota_bytes,
     raise_for_status,
 )
-from dashboard.resource_types import SOURCES, Source
 
 SLICES = 128
 ITEMS_MAX = 8

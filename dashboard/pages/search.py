@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 from core.errors import RingstackError
 from core.http.message import Response
+from dashboard.pages.resource_types import SOURCES, Result, Source
 from dashboard.render import show
 from dashboard.request_context import PageRequest
-from dashboard.resource_types import SOURCES, Result, Source
 
 SCAN_MAX = 500  # Resources that one listing returns.
 GROUP_ROWS_MAX = 10  # Results per type when all types are searched.

@@ -11,10 +11,10 @@ from urllib.parse import quote, urlencode
 import pytest
 
 from core.http.message import Request
+from dashboard.pages.resource_types import SOURCES
 from dashboard.pages.storage.folders import Row
 from dashboard.render import compress, render_anonymous
 from dashboard.request_context import ConsoleContext, PageRequest
-from dashboard.resource_types import SOURCES
 from dashboard.routes import PAGES
 from dashboard.session import Session
 from tests.support.console_harness import ConsoleHarness, ConsoleUser

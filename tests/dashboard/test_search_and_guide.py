@@ -15,7 +15,7 @@ from dashboard import guide_links, markdown
 from dashboard.app import Console
 from dashboard.pages import search
 from dashboard.pages.documentation import load_document, published_files
-from dashboard.resource_types import SOURCES, Result
+from dashboard.pages.resource_types import SOURCES, Result
 from dashboard.routes import PAGES, find_route
 from tests.dashboard.console_client import LoadedPage
 from tests.support.console_harness import SECRETS, ConsoleHarness, ConsoleUser, check_page

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 from urllib.parse import quote
 
-from dashboard import failures, listings
-from dashboard.failures import Diagnosis
-from dashboard.listings import Listing, Resource, rest
+from dashboard.pages import failures, listings
+from dashboard.pages.failures import Diagnosis
+from dashboard.pages.listings import Listing, Resource, rest
 from dashboard.render import size
 
 
