@@ -99,7 +99,7 @@ async def list_buckets(call: Call) -> Response:
     more = ""
     if truncated and records:
         more = element("ContinuationToken", encode_token(list(records)[-1]))
-    owner = element("ID", canonical_id(call.account)) + element("DisplayName", call.identity.user)
+    owner = element("ID", canonical_id(call.account)) + optional("DisplayName", call.identity.user)
     return xml_response(
         document(
             "ListAllMyBucketsResult",

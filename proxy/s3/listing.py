@@ -11,7 +11,7 @@ from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.continuation_token import decode_token, encode_token
 from proxy.s3.errors import invalid_argument
 from proxy.s3.storage_class import STANDARD
-from proxy.s3.xml import document, element, escape, url_encoded
+from proxy.s3.xml import document, element, escape, optional, url_encoded
 from store.record import ListQuery, ObjectPage, Summary
 
 KEYS_MAX = 1000
@@ -75,7 +75,7 @@ async def _page(call: Call, marker: str, limit: int) -> ObjectPage:
 
 def _render_owner(call: Call) -> str:
     name = call.identity.user if call.identity.account == call.account else ""
-    owner_xml = element("ID", canonical_id(call.account)) + element("DisplayName", name)
+    owner_xml = element("ID", canonical_id(call.account)) + optional("DisplayName", name)
     return f"<Owner>{owner_xml}</Owner>"
 
 

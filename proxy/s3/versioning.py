@@ -11,7 +11,7 @@ from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.listing import NameEncoder, limit_of, name_encoder_of
 from proxy.s3.storage_class import STANDARD
-from proxy.s3.xml import document, element, escape
+from proxy.s3.xml import document, element, escape, optional
 from store import object_lock, version_order
 from store.record import ListQuery, ObjectRecord, VersionPage, VersionRow, VersionSummary
 from store.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED
@@ -167,7 +167,7 @@ def _render_version(
         + element("LastModified", xml_date(summary.modified_us))
         + (
             f"<Owner>{element('ID', canonical_id(call.account))}"
-            f"{element('DisplayName', name)}</Owner>"
+            f"{optional('DisplayName', name)}</Owner>"
         )
     )
     if summary.marker:

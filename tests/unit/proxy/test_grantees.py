@@ -54,7 +54,7 @@ def test_a_grantee_reads_the_attributes_of_its_own_object(cloud):
 def test_listing_does_not_show_the_callers_name_as_the_owners(cloud):
     cloud.s3("PUT", "bkt/k", body=b"x")
     cloud.set_policy(allow("s3:ListBucket"))
-    assert cloud.s3("GET", "bkt", who="other").elements("DisplayName") == [""]
+    assert cloud.s3("GET", "bkt", who="other").elements("DisplayName") == []
 
 
 @pytest.mark.parametrize("acl", ["public-read", "private", "bucket-owner-full-control"])
