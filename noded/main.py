@@ -33,6 +33,7 @@ from noded.metrics_endpoint import MetricsEndpoint
 from noded.role import Loops, Role
 from noded.scraping import NodeScraper, daemon_states, store_history_forever
 from noded.server import NodeServer
+from proxy.notification.selection import record_events
 from proxy.s3 import storage_class
 from proxy.s3.expiration import LifecycleWorker
 from ring.epoch import Epoch
@@ -54,6 +55,7 @@ async def serve(data: Path) -> None:
     env = RealEnv()
     cluster = connect(installation, env, background=True)
     store = ClusterStore(cluster)
+    record_events(store.changes)  # For lifecycle rules. The proxies deliver the events.
     rings = RingStore(installation.ring)
     agent = Agent(cluster, store, config.node)
     release_removed_devices(installation, cluster.epoch)

@@ -80,6 +80,8 @@ class Reclaim:
         device.index.delete(key)
         if row.expires_s:
             device.index.delete(rows.expiry_key(row.expires_s, range_id, name))
+        if row.flags & wire.PENDING:
+            device.index.delete(rows.pending_key(range_id, name))
         self._generation.save_replaced(row)
         device.register_count -= 1
         device.account_segment(row.position, -1)

@@ -30,6 +30,7 @@ LIST = 5
 STATS = 6
 EXPIRED = 7
 RANGES = 8
+PENDING_CHANGES = 9
 PUT_BLOB = 10
 GET_BLOB = 11
 DROP_BLOBS = 12
@@ -92,6 +93,7 @@ DAMAGED = 2  # In listing rows: this replica has only the ballot.
 TOMBSTONE = 4  # The record is a tombstone, which may be reclaimed later.
 HAS_BLOBS = 8  # The record references blobs.
 HIDDEN = 16  # The record has data, but is listed only if hidden names are requested.
+PENDING = 32  # The record holds changes that are not yet in their backlogs.
 
 # The part of a register that a call requests.
 WANT_BALLOT = 0
@@ -263,6 +265,7 @@ class ListCall(msgspec.Struct, array_like=True, frozen=True):
     - `cached_digest` is the digest of a page that the caller has. If the page is unchanged, the
       reply has no rows.
     - `hidden` includes hidden names.
+    - `fences` first fences the range durably at `stage`, so the page lacks no older write.
     """
 
     range_id: Id
@@ -278,6 +281,7 @@ class ListCall(msgspec.Struct, array_like=True, frozen=True):
     dead: bool = False
     cached_digest: bytes = b""
     hidden: bool = False
+    fences: bool = False
 
     @property
     def visible_flags(self) -> int:
@@ -352,7 +356,7 @@ class ExpiredCall(msgspec.Struct, array_like=True, frozen=True):
 
 
 class ExpiredRow(msgspec.Struct, array_like=True, frozen=True):
-    """An expired register. `stage` is the stage of its range."""
+    """An expired register, or one with pending changes. `stage` is the stage of its range."""
 
     range_id: bytes
     name: bytes

@@ -11,7 +11,6 @@ if no other write has intervened.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
@@ -33,9 +32,7 @@ from proxy.archive_names import (
     is_delete_marker,
     prefix_of,
 )
-from proxy.encryption.bucket_default import ATTRIBUTE as ENCRYPTION
-from proxy.notification.rules import ATTRIBUTE as NOTIFICATION
-from store.contract import AttributeChange, Check, Finish, Store
+from store.contract import Check, Finish, Store
 from store.record import (
     OBJECTS,
     Draft,
@@ -62,28 +59,11 @@ class ArchivingStore:
 
     `copy_store` performs the copies and defaults to this store. If an encrypting store wraps this
     one, set `copy_store` to the encrypting store.
-
-    `propagation_s` is the number of seconds for which other processes may use stale container
-    attributes. A request that sets an archive, default encryption or notification rules waits that
-    long before it returns.
-
-    Each repetition of a deletion that restores a version destroys another version. `before_restore`
-    is therefore called first with each name that may change, and raises if the change would fail
-    after taking effect.
     """
 
-    def __init__(
-        self,
-        store: Store,
-        env: Env,
-        *,
-        propagation_s: float = 0.0,
-        before_restore: Callable[[ObjectName], Awaitable[None]] | None = None,
-    ) -> None:
-        self._before_restore = before_restore
+    def __init__(self, store: Store, env: Env) -> None:
         self._store = store
         self._env = env
-        self._propagation_s = propagation_s
         self.copy_store: Store = self
         # Operations that replace nothing are delegated directly.
         self.policies = store.policies
@@ -93,6 +73,8 @@ class ArchivingStore:
         self.list_containers = store.list_containers
         self.list_container_records = store.list_container_records
         self.part_bytes = store.part_bytes
+        self.create_container = store.create_container
+        self.update_container = store.update_container
         self.get_container = store.get_container
         self.count_container = store.count_container
         self.container_attributes = store.container_attributes
@@ -112,33 +94,6 @@ class ArchivingStore:
         self.delete_version = store.delete_version
         self.delete_versions = store.delete_versions
         self.prune_versions = store.prune_versions
-
-    async def create_container(
-        self,
-        account: str,
-        container: str,
-        *,
-        policy: str | None,
-        change: AttributeChange,
-        only_new: bool = False,
-    ) -> bool:
-        """Create or update a container, and return True if it is new.
-
-        If `change` sets an archive container or default encryption on an existing container, wait
-        `propagation_s` seconds so that other processes' cached attributes expire.
-        """
-        is_new = await self._store.create_container(
-            account, container, policy=policy, change=change, only_new=only_new
-        )
-        if not is_new and _needs_propagation(change):
-            await asyncio.sleep(self._propagation_s)
-        return is_new
-
-    async def update_container(self, account: str, container: str, change: AttributeChange) -> None:
-        """Update a container, and wait for the settings that govern writes to propagate."""
-        await self._store.update_container(account, container, change)
-        if _needs_propagation(change):
-            await asyncio.sleep(self._propagation_s)
 
     async def _archive_for(self, where: ObjectName, check: Check | None) -> Archive | None:
         """Return the archive to which a write must copy the object that it replaces.
@@ -327,9 +282,6 @@ class ArchivingStore:
         replacement = _ReplacementCheck(check)
         replacement.expect(current)
         rows = await self._newest_archived(where, archive)
-        if rows and self._before_restore is not None:
-            await self._before_restore(where)
-            await self._before_restore(ObjectName(where.account, archive.container, rows[0].name))
         to_delete: list[ObjectName] = []
         if current is not None and rows:
             copy = archived_name(where, archive, current.modified_us)
@@ -386,11 +338,6 @@ class ArchivingStore:
         except NotFound:
             return []
         return list(page.rows)
-
-
-def _needs_propagation(change: AttributeChange) -> bool:
-    """Return True if a change sets an archive or default encryption, or changes notifications."""
-    return bool(change.get(ARCHIVE) or change.get(ENCRYPTION)) or NOTIFICATION in change
 
 
 class _ReplacedError(PreconditionFailed):

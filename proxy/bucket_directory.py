@@ -27,7 +27,8 @@ TRIES = 5
 class BucketLocation(NamedTuple):
     """A resolved bucket: its account, attributes and container name.
 
-    The attributes are at most one second old.
+    The request is bound to this bucket, and cannot reach a later one of the same name (see
+    `store.container_pins`).
     """
 
     account: str

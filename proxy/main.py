@@ -40,9 +40,10 @@ from proxy.encryption.bucket_default import BucketEncryption
 from proxy.encryption.master_keys import FileMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.iam_relay import IamRelay
+from proxy.notification.backlog_report import backlog_samples
 from proxy.notification.notifier import Notifier
 from proxy.notification.rules import SHARED_FORMAT
-from proxy.notification.store import NotifyingStore
+from proxy.notification.selection import CONSUMER, record_events
 from proxy.queue_routing import start_daemon_when_needed
 from proxy.quota import Quotas
 from proxy.router import Router
@@ -53,13 +54,12 @@ from proxy.swift.app import SwiftApi
 from store.cached_read import CachedReads
 from store.cluster_store import ClusterStore
 from store.connect import connect
-from store.containers import CACHE_S
 from store.contract import Store
 from store.record_cache import RecordCache
 from store.shards import ShardLimits
 
 CONNECT_TIMEOUT_S = 3.0  # Wait for devices that may be down. After that, requests bypass them.
-FLUSH_TIMEOUT_S = 2.0  # Wait at shutdown for replaced blobs to be recorded.
+FLUSH_TIMEOUT_S = 2.0  # Wait at shutdown for replaced blobs and changes to be recorded.
 FINAL_REPORT_TIMEOUT_S = 1.0  # Wait at shutdown for telemetry, which may be stopping too.
 # Wait for the identity service, which starts concurrently. No token is accepted without it.
 IDENTITY_TIMEOUT_S = 10.0
@@ -73,12 +73,18 @@ async def serve(data: Path, number: int) -> None:
     env = RealEnv()
     cluster = connect(installation, env)
     cache = RecordCache(cluster)
-    store = ClusterStore(cluster, shard_limits=ShardLimits(rows=config.shard_rows), cache=cache)
+    store = ClusterStore(
+        cluster,
+        shard_limits=ShardLimits(rows=config.shard_rows),
+        cache=cache,
+        shares_containers=config.proxy_count > 1 or config.cluster_listen is not None,
+    )
     metrics = Metrics(
         lambda: [
             RECORD_CACHE_HITS.sample(cache.hits),
             RECORD_CACHE_SIZE.sample(cache.size_bytes),
-            BUCKET_EVENTS_DROPPED.sample(notifier.dropped),
+            BUCKET_EVENTS_DROPPED.sample(store.changes.backlogs.dropped),
+            *(backlog_samples(store.changes.statuses, env.wall_us()) if number == 0 else ()),
         ]
     )
     access = AccessLog()
@@ -87,15 +93,10 @@ async def serve(data: Path, number: int) -> None:
     identity.start()
     masters = FileMasterKeys(installation.object_keys)
     queues = QueueClient.local(env, installation) if has_queues(config) else None
-    notifier = Notifier(
-        env, store, queues, config.region, partial(is_active, installation, SHARED_FORMAT)
-    )
-    archiving = ArchivingStore(
-        NotifyingStore(store, env, notifier),
-        env,
-        propagation_s=CACHE_S,
-        before_restore=notifier.check_ready,
-    )
+    notifier = Notifier(env, queues, config.region, partial(is_active, installation, SHARED_FORMAT))
+    record_events(store.changes)
+    store.changes.receivers[CONSUMER] = notifier
+    archiving = ArchivingStore(store, env)
     encrypted = EncryptedStore(
         archiving,
         env,
@@ -135,6 +136,7 @@ async def serve(data: Path, number: int) -> None:
         tasks.append(asyncio.create_task(router.traffic.report_forever(send)))
     if number == 0:
         tasks.append(asyncio.create_task(expirer.run_forever(cluster, store, config.node)))
+        tasks.append(asyncio.create_task(store.changes.recover_forever(config.node)))
     if number == 0 and queues is not None:
         tasks.append(asyncio.create_task(start_daemon_when_needed(store, queues)))
     daemon.report_ready({"http": port, "metrics": metrics_port})
@@ -142,7 +144,7 @@ async def serve(data: Path, number: int) -> None:
     for task in tasks:
         task.cancel()
     await server.stop()
-    flushes = [store.reaper.flush(FLUSH_TIMEOUT_S)]
+    flushes = [store.reaper.flush(FLUSH_TIMEOUT_S), store.changes.flush(FLUSH_TIMEOUT_S)]
     if has_telemetry(config):
         send = partial(api.call, "POST", path, timeout_s=FINAL_REPORT_TIMEOUT_S)
         flushes.append(router.traffic.report(send))

@@ -6,8 +6,8 @@ upload path. Container quotas and the quotas of small accounts are checked again
 An upload to an account with more than `EXACT_CONTAINERS_MAX` containers is checked against an
 estimate (`proxy.usage_estimate`), which a background scan corrects. No upload waits for that scan.
 
-The absence of a quota and the quotas of large accounts are cached for one second. A quota set
-through another process therefore takes effect within a second.
+An account's quotas, and their absence, are cached for one second. A container quota applies as soon
+as it has been set, like every other setting of a container.
 """
 
 from __future__ import annotations
@@ -70,11 +70,12 @@ class _Limit(NamedTuple):
 
 
 class _Settings(NamedTuple):
-    """A container's storage policy ID and the account quotas that apply to the container."""
+    """A container's storage policy ID and attributes, and the account quotas that apply to it."""
 
     read_us: int
     policy: int
     account_limits: tuple[_Limit, ...]
+    attributes: Mapping[str, str]
 
 
 class Quotas:
@@ -102,7 +103,11 @@ class Quotas:
             Unavailable: The usage cannot be counted.
         """
         settings = self._settings.get((account, container))
-        if settings is not None and 0 <= now_us - settings.read_us < SETTINGS_TTL_US:
+        if (
+            settings is not None
+            and 0 <= now_us - settings.read_us < SETTINGS_TTL_US
+            and settings.attributes == await self._store.container_attributes(account, container)
+        ):
             if not settings.account_limits:
                 return None
             upload = _Upload(account, container, size, part, now_us)
@@ -116,7 +121,7 @@ class Quotas:
         account, container = key = upload.account, upload.container
         record = await self._store.get_container(account, container)
         limits = self._account_limits(await self._store.account_attributes(account), record.policy)
-        settings = _Settings(upload.now_us, record.policy, limits)
+        settings = _Settings(upload.now_us, record.policy, limits, record.attributes)
         own_limit = _Limit(
             _limit_of(record.attributes, META_BYTES), _limit_of(record.attributes, META_COUNT)
         )

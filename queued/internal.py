@@ -31,7 +31,6 @@ from queued.zaqar.signed_urls import Grant
 
 S3_PRINCIPAL = "s3.amazonaws.com"
 S3_SUBJECT = "Amazon S3 Notification"
-EVENT_BYTES_MAX = 16 * 1024  # Allows for the longest key, and for the envelope of SNS.
 _STATUSES = ((NotFound, 404), (Forbidden, 403), (OverQuota, 429), (Refused, 400))
 
 
@@ -74,9 +73,7 @@ class InternalApi:
                 raise NotFound("NotFound", f"The project has no topic {events.arn}.")
             principal, subject = events.sender or (S3_PRINCIPAL, S3_SUBJECT)
             authorize = partial(_authorize, events, principal, account)
-            if not events.bodies:
-                await project.run(_check_room)
-            elif arn.service == "sqs":
+            if arn.service == "sqs":
                 await project.run(partial(_send, arn.name, events.bodies, authorize))
             else:
                 for message in events.bodies:
@@ -111,14 +108,6 @@ def _authorize(
     if not may_deliver(source, action, resource):
         text = f"The policy of {events.arn} does not allow {action} from {events.source_arn}."
         raise Forbidden("AccessDenied", text)
-
-
-def _check_room(transaction: Transaction) -> None:
-    """Raise OverQuota unless an event fits, with a copy for every subscription of the project."""
-    state = transaction.state
-    copies = 1 + len(state.subscriptions)
-    transaction.check_quota("messages", state.message_count, copies)
-    transaction.check_quota("message_bytes", state.message_bytes, copies * EVENT_BYTES_MAX)
 
 
 def _send(

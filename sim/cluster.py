@@ -109,6 +109,8 @@ class ProxyNode:
             cache=cache if self.local_processes else None,
             page_entries=self._cluster.page_entries,
         )
+        if self._cluster.on_proxy_start is not None:
+            self._cluster.on_proxy_start(self.store)
         if self._cluster.repairing:
             asyncio.ensure_future(self._repair_forever())  # noqa: RUF006
             asyncio.ensure_future(self._sweep_forever())  # noqa: RUF006
@@ -263,6 +265,7 @@ class SimCluster:
         self.long_version_bytes = long_version_bytes
         self.shard_limits: ShardLimits | None = None  # Set before `start` to enable splits.
         self.page_entries = PAGE_ENTRIES  # Applies to proxies that start later.
+        self.on_proxy_start: Callable[[ClusterStore], None] | None = None
         self.repairing = repairing
         self.sweeping = repairing
         self.faults = faults

@@ -15,7 +15,7 @@ from objectd.change_counters import ChangeCounters
 from objectd.device import Device as ObjectDevice
 from objectd.rpc import ring as ring_calls
 from ring.device import Device
-from sim import split_mutants
+from sim import change_mutants, split_mutants
 from sim.env import SimEnv
 from sim.injection import Patch, Patches, returning, skip
 from store import reaper, record_cache, registers
@@ -164,6 +164,7 @@ PATCHES: Patches = {
     "minority-watched": [Patch(record_cache, "_is_quorum", lambda _, __, devices: bool(devices))],
     "sampled-after-replies": [Patch(RecordCache, "put", _put_with_current_counts)],
     **split_mutants.PATCHES,
+    **change_mutants.PATCHES,
     "write-quorum-1": [Patch(registers, "_accept_condition", returning(_any_granted))],
     "no-lineage": [Patch(registers.Registers, "_already_applied", returning(False))],
     "unconfirmed-refusal": [Patch(registers, "_must_reaccept", returning(False))],

@@ -67,3 +67,16 @@ COUNTER_MUTANTS = {
     "minority-watched": "a record is cached although only a minority of its holders is local",
     "sampled-after-replies": "a record is cached with the counters at the end of its round",
 }
+
+# Rules of the change record, each with a fixed schedule in tests/sim/test_changes.py.
+CHANGE_MUTANTS = {
+    "change-after-commit": "a change is stored after its write, in a second step",
+    "change-not-recovered": "no process looks for the changes that a crashed writer has left",
+    "change-not-kept": "a mutation without a change of its own drops the pending changes",
+    "change-in-tombstone": "a deleted name is reclaimed although it has pending changes",
+    "change-skips-older": "a process forwards its own change ahead of an older one",
+    "change-clears-newer": "a process also removes the changes that it has not forwarded",
+    "change-dies-with-bucket": "a container is deleted without forwarding its pending changes",
+    "change-acknowledged-early": "a change leaves its backlog before the destination has it",
+    "change-acknowledges-successor": "a late acknowledgement applies to a new backlog",
+}

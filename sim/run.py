@@ -10,6 +10,7 @@ Checked properties:
 - *alive*: after healing, every name can be read.
 - *versions*: the history of a versioned container is linearizable.
 - *sharded*: after splits, each name is stored only in the shard that covers it.
+- *changes*: each consumer receives every change of a key, in order, and no other.
 - *swept*: no unreferenced blob or tombstone remains, and every referenced blob exists.
 """
 
@@ -32,6 +33,7 @@ from objectd.index import rows
 from ring.draft import COPIES
 from sim import history as h
 from sim import linearizability, splits, version_pages, versioning_clients, versions
+from sim.changes import Watchers
 from sim.cluster import SimCluster
 from sim.faults import Faults, loses_records, swarm
 from sim.history import History, Operation
@@ -62,6 +64,8 @@ SPLITS_FROM, SPLITS_CYCLE, SPLITS_TURNS = 200, 5, frozenset({0, 1, 2})
 COUNTERS_FROM, COUNTERS_CYCLE, COUNTERS_TURNS = 100, 7, frozenset({2, 3, 4})
 # From this seed on, one of eleven seeds has tiny version pages. This also spares all pinned seeds.
 PAGED_FROM, PAGED_CYCLE, PAGED_TURN = 200, 11, 3
+# From this seed on, four of thirteen seeds record changes. This also spares all pinned seeds.
+WATCHED_FROM, WATCHED_CYCLE, WATCHED_TURNS = 200, 13, frozenset({0, 3, 5, 9})
 HEAL_TIMEOUT_S = 90.0
 PASSES_MAX = 6
 CLOCK_ERROR_US = 100_000_000  # Larger than any simulated clock error.
@@ -86,21 +90,26 @@ def run_seed(
     faults: Faults | None = None,
     moving: bool = False,
     paged: bool = False,
+    watched: bool = False,
     counters: bool | None = None,
 ) -> Outcome:
     """Simulate one seed and return its outcome.
 
     With `moving`, objects also move between storage policies. With `counters`, proxies cache
     records and validate them with change counters. By default, the seed decides that.
-    With `paged`, versioning clients run, and their older versions move to tiny pages.
+    With `paged`, versioning clients run, and their older versions move to tiny pages. With
+    `watched`, clients also write to a container that has consumers.
     """
+    watched = watched or (seed >= WATCHED_FROM and seed % WATCHED_CYCLE in WATCHED_TURNS)
     if counters is None:
         counters = seed >= COUNTERS_FROM and seed % COUNTERS_CYCLE in COUNTERS_TURNS
     gc.collect()
     gc.disable()  # Otherwise, the timing of garbage collection would depend on earlier runs.
     try:
         with inject(PATCHES, broken):
-            return _run_seed(seed, broken, faults, moving=moving, counters=counters, paged=paged)
+            return _run_seed(
+                seed, broken, faults, moving=moving, counters=counters, paged=paged, watched=watched
+            )
     finally:
         gc.enable()
         gc.collect()
@@ -114,6 +123,7 @@ def _run_seed(
     moving: bool,
     counters: bool,
     paged: bool,
+    watched: bool,
 ) -> Outcome:
     rng = random.Random(seed)
     chosen_faults = faults or swarm(rng)
@@ -147,7 +157,14 @@ def _run_seed(
             else 0
         )
         live = _run_workload(
-            cluster, history, log, uploads, version_history, version_client_count, moving=moving
+            cluster,
+            history,
+            log,
+            uploads,
+            version_history,
+            version_client_count,
+            moving=moving,
+            watchers=Watchers(cluster) if watched else None,
         )
         loop.run_until_complete(live)
     except InvariantViolation as wrong:
@@ -179,7 +196,7 @@ def _initial_replicas(seed: int, faults: Faults) -> int:
     return 1 + turn % (COPIES - 1)
 
 
-async def _run_workload(
+async def _run_workload(  # noqa: PLR0913
     cluster: SimCluster,
     history: History,
     log: list[str],
@@ -188,6 +205,7 @@ async def _run_workload(
     version_client_count: int,
     *,
     moving: bool,
+    watchers: Watchers | None,
 ) -> None:
     cluster.start()
     store = cluster.proxies[0].store
@@ -200,6 +218,8 @@ async def _run_workload(
         await _retry_until_success(
             partial(store.create_container, ACCOUNT, container, policy=policy, change={})
         )
+    if watchers is not None:
+        await _retry_until_success(partial(watchers.create_container, store))
     keys = choose_keys(cluster.fork_rng())
     nemesis = Nemesis(cluster, log)
     nemesis.start()
@@ -236,8 +256,10 @@ async def _run_workload(
         workloads += [
             splits.grow(cluster, history, part, grown) for part in (keys[::2], keys[1::2])
         ]
-    await asyncio.gather(*workloads)
+    await asyncio.gather(*workloads, *([watchers.run()] if watchers else []))
     await nemesis.stop()
+    if watchers is not None:
+        await _retry_until_success(watchers.verify)
     keys += added + grown
     await _final_reads(cluster, history, keys)
     await _retry_until_success(partial(_scrub, cluster))

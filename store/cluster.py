@@ -131,7 +131,7 @@ class Cluster:
         address_of: Callable[[Device], str] = ring_address,
         trust: Trust | None = None,
         background: bool = False,
-        is_format_active: Callable[[int], bool] = lambda version: True,
+        is_format_active: Callable[[int], bool] = lambda _: True,
     ) -> None:
         self.env = env
         self.is_format_active = is_format_active

@@ -18,10 +18,12 @@ from ring.policy import Policy
 from store import names, versions
 from store.batch_read import ByteRange
 from store.blobs import Blobs
-from store.body import BodyWriter, StoredBody, read_extents, read_inline, slice_extents
+from store.body import BodyWriter, StoredBody, read_extents, read_inline
 from store.cached_read import CachedReads
 from store.capacity import LOW_SPACE_DELAY_S, Capacity
+from store.changes.recorder import ChangeRecorder
 from store.cluster import Cluster
+from store.composition import inline_body, manifest_of
 from store.containers import ContainerHandle, Containers, find_policy
 from store.contract import (
     PRUNE_VERSIONS_MAX,
@@ -49,6 +51,7 @@ from store.object_records import (
 from store.object_update import update_metadata
 from store.page_store import PageStore
 from store.paged_history import PAGE_ENTRIES
+from store.pending_changes import Kind
 from store.policy_transition import PolicyTransition
 from store.purge import Purge
 from store.ranges import Ranges
@@ -62,7 +65,6 @@ from store.record import (
     ContainerPage,
     ContainerRecord,
     Draft,
-    Extent,
     ListQuery,
     ObjectName,
     ObjectPage,
@@ -86,7 +88,8 @@ class ClusterStore:
 
     With `shard_limits`, this process splits the containers to which it writes. A process that
     serves client reads passes a `cache` for records. Such a process also keeps one replica of each
-    blob that it writes in the page cache.
+    blob that it writes in the page cache. `shares_containers` means that other processes serve
+    clients from the same containers, so a change of a container waits for their caches to expire.
     """
 
     def __init__(
@@ -98,12 +101,16 @@ class ClusterStore:
         shard_limits: ShardLimits | None = None,
         page_entries: int = PAGE_ENTRIES,
         cache: RecordCache | None = None,
+        shares_containers: bool = False,
     ) -> None:
         self._cluster = cluster
         self._env = cluster.env
         self.registers = Registers(cluster, cache)
         self.ranges = Ranges(cluster, self.registers)
-        self._containers = Containers(cluster, self.registers, self.ranges)
+        self._containers = Containers(
+            cluster, self.registers, self.ranges, is_shared=shares_containers
+        )
+        self.changes = ChangeRecorder(cluster, self.registers, self.ranges, self._containers)
         self.list_container_records = self._containers.list_records
         self.blobs = Blobs(cluster, keep_cached=cache is not None)
         self._capacity = capacity = Capacity(cluster) if reap_delay_s > LOW_SPACE_DELAY_S else None
@@ -127,6 +134,7 @@ class ClusterStore:
             self.blobs,
             self.reaper,
             pages=self.pages,
+            changes=self.changes,
             long_version_bytes=long_version_bytes,
         )
         limits = shard_limits or ShardLimits()
@@ -185,16 +193,17 @@ class ClusterStore:
         return await self._containers.info(account, container)
 
     async def container_attributes(self, account: str, container: str) -> Mapping[str, str]:
-        handle = self._containers.peek(account, container)
-        if handle is None:
-            handle = await self._containers.read(account, container)
-        return handle.record.attributes
+        return (await self._containers.cached(account, container)).record.attributes
 
     async def update_container(self, account: str, container: str, change: AttributeChange) -> None:
         await self._containers.update(account, container, change)
 
     async def delete_container(self, account: str, container: str) -> None:
-        to_purge = await self._containers.delete(account, container, self.purge.record_intent)
+        async def prepare(fenced: ContainerHandle) -> bool:
+            await self.changes.forward_all(account, container, fenced)
+            return await self.purge.record_intent(account, container, fenced, self._env.wall_us())
+
+        to_purge = await self._containers.delete(account, container, prepare)
         if to_purge is not None:
             self.purge.begin(to_purge)
 
@@ -386,7 +395,7 @@ class ClusterStore:
             raise
 
     async def _move(self, where: ObjectName, decide: PolicyTransition) -> None:
-        outcome = await self.records.mutate_version(where, decide.pages, decide)
+        outcome = await self.records.mutate_version(where, decide.pages, decide, decide.describe)
         if outcome.certain and decide.replaced is not None:
             self.reaper.retire(decide.replaced)
 
@@ -495,7 +504,7 @@ class ClusterStore:
         draft = draft._replace(size=record.size if draft.size is None else draft.size)
         same_record = record if is_self_copy else None
         decision = PutMutation(self._env, draft, stored, check, shared=True, source=same_record)
-        return await self.records.commit(where, decision)
+        return await self.records.commit(where, decision, Kind.COPY)
 
     async def _copy_written(
         self,
@@ -514,7 +523,7 @@ class ClusterStore:
         )
         try:
             return await self.records.commit(
-                where, PutMutation(self._env, draft, body, check, source=same_record)
+                where, PutMutation(self._env, draft, body, check, source=same_record), Kind.COPY
             )
         except Refused:
             await writer.abandon()
@@ -535,20 +544,24 @@ class ClusterStore:
         if draft.etag is None:
             raise Refused("EtagRequired", "a composed object needs an ETag")
         if sum(length for _, _, length in pieces) <= INLINE_BYTES_MAX:
-            decision = await self._compose_small(pieces, draft, check)
-            return await self.records.commit(where, decision, request_id=request_id)
+            decision = PutMutation(
+                self._env, draft, await inline_body(self.read, pieces, draft.etag), check
+            )
+            return await self.records.commit(where, decision, Kind.COMPOSE, request_id=request_id)
         if sum(source.record.extent_count for source, _, _ in pieces) > MANIFEST_ENTRIES_MAX:
             raise Refused("ManifestTooLong", "the object would consist of too many pieces")
         sole_owner = adopt and all(source.record.owns_blobs for source, _, _ in pieces)
         await self.records.share([source for source, _, _ in pieces])
-        manifest, stamp = await self._manifest_of(where, pieces, policy)
+        handle = await self._containers.cached(where.account, where.container)
+        target_policy, owner = self._policy(handle, policy), handle.range_id(where.space)
+        manifest, stamp = await manifest_of(self.blobs, target_policy, owner, pieces)
         size = sum(extent.length for extent in manifest)
         stamp = min(stamp, await self.blobs.touch(manifest))
         stored = StoredBody(tuple(manifest), b"", size, draft.etag, stamp)
         decision = PutMutation(
             self._env, draft, stored, check, shared=not sole_owner, borrowed=sole_owner
         )
-        return await self.records.commit(where, decision, request_id=request_id)
+        return await self.records.commit(where, decision, Kind.COMPOSE, request_id=request_id)
 
     async def new_request(self, where: ObjectName) -> bytes:
 
@@ -562,39 +575,3 @@ class ClusterStore:
             where, unchanged_record, needs_inline=True, request_id=request_id
         )
         return outcome.new is not None
-
-    async def _compose_small(
-        self, pieces: Sequence[tuple[StoredObject, int, int]], draft: Draft, check: Check | None
-    ) -> PutMutation:
-        parts = [
-            bytes(piece)
-            for source, start, length in pieces
-            async for piece in self.read(source, start, length)
-        ]
-        inline = b"".join(parts)
-        stored = StoredBody((), inline, len(inline), draft.etag or "")
-        return PutMutation(self._env, draft, stored, check)
-
-    async def _manifest_of(
-        self, where: ObjectName, pieces: Sequence[tuple[StoredObject, int, int]], policy: str
-    ) -> tuple[list[Extent], int]:
-        """Return the extents of (object, start, length) pieces, writing inline ones to new blobs.
-
-        Also return the lowest garbage collection generation of those new blobs.
-        """
-        handle = await self._containers.cached(where.account, where.container)
-        target_policy = self._policy(handle, policy)
-        owner = handle.range_id(where.space)
-        manifest: list[Extent] = []
-        stamp = wire.NOTHING_NEW
-        for source, start, length in pieces:
-            if not length:
-                continue
-            if source.record.manifest:
-                manifest.extend(slice_extents(source.record.manifest, start, length))
-            else:
-                data = source.inline[start : start + length]
-                written = await self.blobs.write(target_policy, owner, data)
-                manifest.append(written.extent)
-                stamp = min(stamp, written.stamp)
-        return manifest, stamp

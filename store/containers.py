@@ -33,9 +33,11 @@ from core.errors import (
 from objectd import wire
 from ring.epoch import account_range_id
 from ring.policy import Policy
-from store import envelope, names, object_lock, propose, shards
+from store import container_pins, envelope, names, object_lock, propose, shards
 from store.cluster import Cluster
 from store.concurrent import map_concurrently
+from store.container_cache import CACHE_S, OLDER_CACHE_S, SHORT_CACHE_FORMAT, ContainerCache
+from store.container_pins import no_container
 from store.contract import AttributeChange
 from store.ranges import ListedPage, Ranges, Totals
 from store.record import (
@@ -59,11 +61,6 @@ from store.round import Replies, Round
 from store.shard_listing import object_page
 from store.versions import ATTRIBUTE
 
-CACHE_S = (
-    # Maximum age of cached attributes. The fence always checks that the container exists.
-    1.0
-)
-CACHE_MAX = 10_000
 SCAN_PAGE = 1000  # Containers per page when a whole account is scanned.
 STALE_TRIES = 8
 # Attributes that govern new objects and the versions they replace. Writers must use their latest
@@ -103,20 +100,26 @@ class ContainerHandle(NamedTuple):
         return [shard.range_id for shard in shards.shards_of(self.record)]
 
 
-# Takes the account, container, fenced handle and time. Returns whether any data remains to be
-# purged.
-RecordPurgeIntent = Callable[[str, str, ContainerHandle, int], Awaitable[bool]]
+# Takes the fenced handle. Returns whether any data remains to be purged.
+PrepareDeletion = Callable[[ContainerHandle], Awaitable[bool]]
 
 
 class Containers:
-    """One process's client for accounts and containers."""
+    """One process's client for accounts and containers.
 
-    def __init__(self, cluster: Cluster, registers: Registers, ranges: Ranges) -> None:
+    With `is_shared`, each change of a container waits for the caches of other processes to expire.
+    """
+
+    def __init__(
+        self, cluster: Cluster, registers: Registers, ranges: Ranges, *, is_shared: bool = False
+    ) -> None:
         self._cluster = cluster
         self._env: Env = cluster.env
         self._registers = registers
         self._ranges = ranges
-        self._cache: dict[tuple[str, str], tuple[float, ContainerHandle]] = {}
+        self._is_shared = is_shared
+        self._cache = ContainerCache(self._load)
+        self.peek, self.evict = self._cache.peek, self._cache.evict
 
     # -- Accounts ---------------------------------------------------------------------------------
 
@@ -259,6 +262,7 @@ class Containers:
 
         def merge(current: StoredRecord) -> NewRecord:
             if not current.exists:
+                container_pins.unpin(account, container)
                 attributes = names.merge_attributes({}, change)
                 chosen = (policy or default).id
                 return names.container_entry(
@@ -267,45 +271,49 @@ class Containers:
             if only_new:
                 raise Conflict("ContainerExists", "the container exists")
             old = names.decode_container(current.record)
+            container_pins.check(account, container, old.incarnation)
             if policy is not None and policy.id != old.policy:
                 raise Conflict("PolicyMismatch", "the container exists with another storage policy")
             return names.container_entry(_with_attributes(old, change, now))
 
         outcome = await self._registers.mutate(self._register(account, container), merge)
         await self._after_update(account, container, change)
+        if change and outcome.before.exists:
+            await self._outlast_caches()
         if outcome.new is None:  # An earlier attempt of this request took effect.
             if not outcome.before.exists:
                 return True  # The container has been deleted since.
             return names.decode_container(outcome.before.record).incarnation == incarnation
         return names.decode_container(outcome.new.record).incarnation == incarnation
 
-    async def read(self, account: str, container: str) -> ContainerHandle:
-        """Read the confirmed container record, or raise NotFound("NoSuchContainer")."""
+    async def _load(self, account: str, container: str) -> ContainerHandle:
         names.check_names(account, container)
         stored = await self._registers.read(self._register(account, container))
         if not stored.exists:
-            self.evict(account, container)
-            raise _no_container(container)
-        handle = ContainerHandle(names.decode_container(stored.record), stored.ballot)
-        if len(self._cache) >= CACHE_MAX:
-            self._cache.clear()
-        self._cache[account, container] = (asyncio.get_running_loop().time(), handle)
+            self._cache.forget(account, container)
+            raise no_container(container)
+        return ContainerHandle(names.decode_container(stored.record), stored.ballot)
+
+    async def read(self, account: str, container: str) -> ContainerHandle:
+        """Read the confirmed container record, or raise NotFound("NoSuchContainer").
+
+        The successor of a container that the request has pinned counts as missing.
+        """
+        handle = await self._cache.read(account, container)
+        container_pins.check(account, container, handle.record.incarnation)
         return handle
 
-    async def cached(self, account: str, container: str) -> ContainerHandle:
-        """Return the container's handle, at most CACHE_S old."""
-        return self.peek(account, container) or await self.read(account, container)
+    async def cached(self, account: str, container: str, age_s: float = CACHE_S) -> ContainerHandle:
+        """Return the container's handle as `read` does, but up to `age_s` seconds old."""
+        handle = self.peek(account, container, age_s) or await self._cache.read(account, container)
+        container_pins.check(account, container, handle.record.incarnation)
+        return handle
 
-    def peek(self, account: str, container: str, age_s: float = CACHE_S) -> ContainerHandle | None:
-        """Return the cached handle if it is younger than `age_s`, otherwise None."""
-        entry = self._cache.get((account, container))
-        if entry is not None and 0 <= asyncio.get_running_loop().time() - entry[0] < age_s:
-            return entry[1]
-        return None
-
-    def evict(self, account: str, container: str) -> None:
-        """Drop a cached record."""
-        self._cache.pop((account, container), None)
+    async def _outlast_caches(self) -> None:
+        """Wait until no other process can use a container record from before this call."""
+        if self._is_shared:
+            is_upgraded = self._cluster.is_format_active(SHORT_CACHE_FORMAT)
+            await asyncio.sleep(CACHE_S if is_upgraded else OLDER_CACHE_S)
 
     async def info(self, account: str, container: str) -> ContainerInfo:
         """Return a container's record and statistics."""
@@ -324,6 +332,7 @@ class Containers:
         now = self._env.wall_us()
         await self.change_record(account, container, lambda old: _with_attributes(old, change, now))
         await self._after_update(account, container, change)
+        await self._outlast_caches()
 
     async def change_record(
         self,
@@ -343,8 +352,10 @@ class Containers:
 
         def decide(current: StoredRecord) -> NewRecord | None:
             if not current.exists:
-                raise _no_container(container)
-            new = change(names.decode_container(current.record))
+                raise no_container(container)
+            old = names.decode_container(current.record)
+            container_pins.check(account, container, old.incarnation)
+            new = change(old)
             return None if new is None else names.container_entry(new)._replace(frees_space=reopens)
 
         await self._registers.mutate(self._register(account, container), decide)
@@ -364,11 +375,11 @@ class Containers:
     # -- Deletion ---------------------------------------------------------------------------------
 
     async def delete(
-        self, account: str, container: str, record_intent: RecordPurgeIntent
+        self, account: str, container: str, prepare: PrepareDeletion
     ) -> ContainerHandle | None:
         """Delete an empty container.
 
-        `record_intent` is called just before the deletion, and returns True if the container leaves
+        `prepare` is called just before the deletion, and returns True if the container leaves
         data to purge. In that case, return the container's last handle. Otherwise return None.
         """
         for _ in range(STALE_TRIES):
@@ -376,13 +387,14 @@ class Containers:
             try:
                 if await self._has_objects(handle.record):
                     raise Conflict("ContainerNotEmpty", f"container {container!r} is not empty")
-                to_purge = await self._delete_fenced(account, container, handle, record_intent)
+                to_purge = await self._delete_fenced(account, container, handle, prepare)
             except Stale as stale:
                 await self._handle_after(account, container, handle, stale.stage)
                 continue
             except _ConcurrentChange:
                 continue
             self.evict(account, container)
+            await self._outlast_caches()
             return to_purge
         raise Unavailable("Contended", "the container is being modified concurrently; try again")
 
@@ -391,7 +403,7 @@ class Containers:
         account: str,
         container: str,
         handle: ContainerHandle,
-        record_intent: RecordPurgeIntent,
+        prepare: PrepareDeletion,
     ) -> ContainerHandle | None:
         stage = handle.record.stage + 1
         await self._fence_all(handle.object_ranges, stage)
@@ -399,13 +411,13 @@ class Containers:
             if space != OBJECTS:
                 await self.fence(handle.range_id(space), stage)
         fenced = handle._replace(record=msgspec.structs.replace(handle.record, stage=stage))
-        if await self._has_objects(fenced.record):
+        if await self._has_objects_behind_fence(fenced):
             await self._raise_recorded_stage(account, container, handle, stage)
             if (await self.read(account, container)).object_ranges != handle.object_ranges:
                 raise _ConcurrentChange("Changed", "the container was split concurrently")
             raise Conflict("ContainerNotEmpty", f"container {container!r} is not empty")
 
-        needs_purge = await record_intent(account, container, fenced, self._env.wall_us())
+        needs_purge = await prepare(fenced)
 
         def bury(current: StoredRecord) -> NewRecord:
             if current.ballot != handle.version:
@@ -418,6 +430,20 @@ class Containers:
     async def _has_objects(self, record: ContainerRecord) -> bool:
         page = await object_page(self._ranges, record, ListQuery(limit=1), Summary, hidden=True)
         return bool(page.rows)
+
+    async def _has_objects_behind_fence(self, fenced: ContainerHandle) -> bool:
+        """Check each shard on replicas whose own fence is durable.
+
+        A replica outside the majority that `fence` waited for may still be storing a write.
+        """
+
+        async def has_rows(range_id: bytes) -> bool:
+            page = await self._ranges.page(
+                range_id, fenced.record.stage, ListQuery(limit=1), Summary, hidden=True, fences=True
+            )
+            return bool(page.rows)
+
+        return any(await map_concurrently(fenced.object_ranges, has_rows, concurrency=CONCURRENCY))
 
     # -- Fences -----------------------------------------------------------------------------------
 
@@ -479,9 +505,7 @@ class Containers:
                 return await self.read(account, container)
             await asyncio.sleep(SPLIT_POLL_S)
             # The waiting requests of this process share their reads.
-            fresh = self.peek(account, container, SPLIT_POLL_S) or await self.read(
-                account, container
-            )
+            fresh = await self.cached(account, container, SPLIT_POLL_S)
         return fresh
 
     async def with_handle(
@@ -523,10 +547,6 @@ def _with_attributes(old: ContainerRecord, change: AttributeChange, now_us: int)
 
 def _info(name: str, record: ContainerRecord, stats: Totals) -> ContainerInfo:
     return ContainerInfo(name, record, stats.live_count, stats.size_bytes)
-
-
-def _no_container(container: str) -> NotFound:
-    return NotFound("NoSuchContainer", f"there is no container {container!r}")
 
 
 def find_policy(epoch_policies: tuple[Policy, ...], name: str) -> Policy:

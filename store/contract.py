@@ -160,7 +160,9 @@ class Store(Protocol):
         ...
 
     async def container_attributes(self, account: str, container: str) -> Mapping[str, str]:
-        """Return only a container's metadata, at most one second old.
+        """Return only a container's metadata from a cache.
+
+        The result reflects every change that a proxy had acknowledged before the call.
 
         Raises:
             NotFound: The container does not exist (NoSuchContainer).

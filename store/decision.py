@@ -17,6 +17,7 @@ from store.blobs import WrittenBlob
 from store.body import StoredBody
 from store.contract import Check, Choose, VersionDelete
 from store.paged_history import PagedHistory, containing
+from store.pending_changes import Kind, ObjectChange, change_of
 from store.record import Draft, Entry, ObjectRecord, Versions
 from store.register_types import NewRecord, StoredRecord
 from store.versions import ENABLED, NULL
@@ -137,6 +138,10 @@ class VersionedMutation(ABC):
     @abstractmethod
     def __call__(self, current: StoredRecord) -> NewRecord | None:
         """Return the new record, or None to keep the current one. Raise to reject."""
+
+    @abstractmethod
+    def describe(self) -> Sequence[ObjectChange]:
+        """Return the effects of the record that the last call returned."""
 
     def set_container(self, versioning: str, container: Mapping[str, str], long_bytes: int) -> None:
         """Set the container's versioning state and attributes.
@@ -287,6 +292,7 @@ class PutMutation(VersionedMutation):
         source: ObjectRecord | None = None,
     ) -> None:
         super().__init__(env, check)
+        self.kind = Kind.PUT
         self._draft = draft
         self.body = body
         self._ownership = (shared and bool(body.manifest), borrowed)
@@ -335,6 +341,9 @@ class PutMutation(VersionedMutation):
             )
             return entry._replace(inline=body.inline)
         return names.object_entry(self.new_record, body.inline, stamp=body.stamp)
+
+    def describe(self) -> Sequence[ObjectChange]:
+        return [change_of(self.kind, self.new_record)]
 
     def _check_source(
         self, source: ObjectRecord, history: list[Entry], old: ObjectRecord | None
@@ -385,6 +394,10 @@ class DeleteMutation(VersionedMutation):
         self.new_record = None
         return NewRecord(envelope.NIL)
 
+    def describe(self) -> Sequence[ObjectChange]:
+        had_expired = self.deleted is None and self.new_record is None
+        return [change_of(Kind.EXPIRE if had_expired else Kind.DELETE, self.new_record)]
+
 
 class RemoveVersionsMutation(VersionedMutation):
     """Permanent deletion of versions of one key in a single mutation.
@@ -415,6 +428,9 @@ class RemoveVersionsMutation(VersionedMutation):
         if not removed:
             raise NothingRemoved
         return self._entry_without(history, removed, current.inline)
+
+    def describe(self) -> Sequence[ObjectChange]:
+        return _removals([result for result in self.results if isinstance(result, ObjectRecord)])
 
     def _remove(self, request: VersionDelete, remaining: dict[bytes, ObjectRecord]) -> ObjectRecord:
         version = remaining.get(request.version_id)
@@ -460,6 +476,9 @@ class PruneMutation(VersionedMutation):
             history, {gone.version_id for gone in self.deleted}, current.inline
         )
 
+    def describe(self) -> Sequence[ObjectChange]:
+        return _removals(self.deleted[::-1])
+
 
 class ExpireMutation(VersionedMutation):
     """Mutation that removes an expired object, with the effect of a DELETE.
@@ -502,6 +521,9 @@ class ExpireMutation(VersionedMutation):
             else names.object_entry(self.new_record, b"")
         )
 
+    def describe(self) -> Sequence[ObjectChange]:
+        return [change_of(Kind.EXPIRE, self.new_record)]
+
     def _versioning_of(self, record: ObjectRecord) -> str:
         if record.expires_in is None:
             # An internal record, or one from an earlier release that does not name its container.
@@ -510,6 +532,10 @@ class ExpireMutation(VersionedMutation):
         if self.container_versioning is None:
             raise VersioningNeeded(*record.expires_in)
         return self.container_versioning
+
+
+def _removals(removed: Sequence[ObjectRecord]) -> list[ObjectChange]:
+    return [ObjectChange(Kind.DELETE, None, version.version_id) for version in removed]
 
 
 def _comparable(version: ObjectRecord) -> ObjectRecord:

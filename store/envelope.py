@@ -20,30 +20,34 @@ import msgspec
 
 from core.ballot import ZERO, clock_of
 from core.limits import LINEAGE_MAX, LINEAGE_WINDOW_US
+from store.pending_changes import ChangeList
 
 
 class Envelope(msgspec.Struct, array_like=True, frozen=True):
     """A record with its lineage: the IDs of the recent requests that produced it.
 
     `record` is msgpack, or nil for a tombstone. Request IDs at or below `floor` may have been
-    dropped from the lineage.
+    dropped from the lineage. `changes` is None unless a consumer has selected a change of the name.
     """
 
     floor: bytes
     lineage: tuple[bytes, ...]
     record: msgspec.Raw
+    changes: ChangeList | None = None
 
 
 EMPTY = Envelope(ZERO, (), msgspec.Raw(b"\xc0"))
 NIL = b"\xc0"
 
+_THREE_FIELDS = b"\x93"  # Msgpack header of an array.
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Envelope).decode
 
 
 def encode_envelope(envelope: Envelope) -> bytes:
-    """Encode an envelope."""
-    return _encode(envelope)
+    """Encode an envelope, without its last field if that is None."""
+    raw = _encode(envelope)
+    return raw if envelope.changes is not None else _THREE_FIELDS + raw[1:-1]
 
 
 def decode_envelope(meta: bytes | memoryview) -> Envelope:

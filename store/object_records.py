@@ -19,6 +19,7 @@ from core.limits import INLINE_BYTES_MAX
 from ring.policy import Policy
 from store import envelope, names, object_lock, versions
 from store.blobs import Blobs
+from store.changes.recorder import ChangeRecorder, Describe
 from store.cluster import Cluster
 from store.concurrent import map_concurrently
 from store.containers import ContainerHandle, Containers
@@ -48,6 +49,7 @@ from store.deletion_clock import DeletionClock
 from store.mutation_attempt import Attempt
 from store.page_store import PageStore
 from store.paged_history import PagedHistory
+from store.pending_changes import Kind
 from store.reaper import Reaper
 from store.record import (
     OBJECTS,
@@ -57,7 +59,7 @@ from store.record import (
     ObjectRecord,
     StoredObject,
 )
-from store.register_types import MutationResult, NewRecord, Register, StoredRecord
+from store.register_types import Decide, MutationResult, NewRecord, Register, StoredRecord
 from store.registers import Registers
 from store.resumable import ResumableWrites
 from store.shards import TINY_BYTES
@@ -75,7 +77,7 @@ SHARE_CONCURRENCY = 16  # Records marked concurrently as sharing their blobs.
 class ObjectRecords:
     """The object records of a cluster. `Store` documents `get_object` and `own_blobs`."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         cluster: Cluster,
         registers: Registers,
@@ -84,6 +86,7 @@ class ObjectRecords:
         reaper: Reaper,
         *,
         pages: PageStore,
+        changes: ChangeRecorder,
         long_version_bytes: int,
     ) -> None:
         self._env = cluster.env
@@ -93,6 +96,7 @@ class ObjectRecords:
         self._blobs = blobs
         self._reaper = reaper
         self._pages = pages
+        self._changes = changes
         self.deletion_clock = DeletionClock(cluster.env, registers)
         self._cluster = cluster
         self._long_version_bytes = long_version_bytes
@@ -155,16 +159,18 @@ class ObjectRecords:
     async def mutate(
         self,
         where: ObjectName,
-        decide: Callable[[StoredRecord], NewRecord | None],
+        decide: Decide,
         *,
         needs_inline: bool = False,
         series: str = "",
         request_id: bytes = b"",
+        describe: Describe | None = None,
     ) -> MutationResult:
         """Atomically replace an object's record with `decide(current)`.
 
         If the cached container settings prove outdated, they are reloaded and the mutation is
-        resumed. `Registers.mutate` describes the other arguments.
+        resumed. `describe` returns the effects that clients can see, for the change record.
+        `Registers.mutate` describes the other arguments.
         """
 
         async def use(handle: ContainerHandle, attempt: Attempt) -> MutationResult:
@@ -177,14 +183,14 @@ class ObjectRecords:
                 decide.location = where.account, where.container
                 if object_lock.BUCKET in handle.record.attributes:
                     decide.retention_start_us = await self.deletion_clock.lower_bound_us()
+            inline = needs_inline or bool(versioning) or isinstance(decide, PRESERVING_MUTATIONS)
+            if describe is not None and self._changes.has_consumers(handle, where):
+                run = partial(
+                    self._registers.mutate, register, needs_inline=inline, attempt=attempt
+                )
+                return await self._changes.record(handle, where, decide, describe, run)
             return await self._registers.mutate(
-                register,
-                decide,
-                needs_inline=needs_inline
-                or bool(versioning)
-                or isinstance(decide, PRESERVING_MUTATIONS),
-                series=series.encode(),
-                attempt=attempt,
+                register, decide, needs_inline=inline, series=series.encode(), attempt=attempt
             )
 
         return await self.writes.run(where, use, request_id)
@@ -198,16 +204,24 @@ class ObjectRecords:
         self,
         where: ObjectName,
         pages: PagedHistory,
-        decide: Callable[[StoredRecord], NewRecord | None],
+        decide: Decide,
+        describe: Describe | None = None,
     ) -> MutationResult:
         """Run a mutation that finds and replaces one version through `pages`."""
-        attempt = partial(self.mutate, where, decide, needs_inline=True)
+        attempt = partial(self.mutate, where, decide, needs_inline=True, describe=describe)
         return await self._pages.mutate(where, pages, attempt)
 
     async def commit(
-        self, where: ObjectName, mutation: PutMutation, *, series: str = "", request_id: bytes = b""
+        self,
+        where: ObjectName,
+        mutation: PutMutation,
+        kind: Kind = Kind.PUT,
+        *,
+        series: str = "",
+        request_id: bytes = b"",
     ) -> StoredObject:
         """Commit the record as the current version of `where` in one register mutation."""
+        mutation.kind = kind
         outcome = await self.supersede(where, mutation, series=series, request_id=request_id)
         if request_id and outcome.new is None:
             raise Conflict("AlreadyDone", "this request already took effect")
@@ -233,7 +247,14 @@ class ObjectRecords:
         An older version cannot be inline, so its body is first written to blobs.
         """
         missed = ""
-        attempt = partial(self.mutate, where, decide, series=series, request_id=request_id)
+        attempt = partial(
+            self.mutate,
+            where,
+            decide,
+            series=series,
+            request_id=request_id,
+            describe=decide.describe,
+        )
         while True:
             try:
                 outcome = await self._pages.mutate(where, decide.pages, attempt)
@@ -366,7 +387,11 @@ class ObjectRecords:
         write path, for example because the container is versioned or not cached.
         """
         handle = self._containers.peek(where.account, where.container)
-        if handle is None or versioning_of(handle, where):
+        if (
+            handle is None
+            or versioning_of(handle, where)
+            or self._changes.has_consumers(handle, where)
+        ):
             return None
         register = register_of(handle, where)
         sent = self._registers.send_next(register, mutation, series.encode(), stored)
@@ -400,7 +425,7 @@ class ObjectRecords:
         """
         decide = ExpireMutation(self._env, now_us, register.stage)
         try:
-            outcome = await self._expire_register(register, decide, policy)
+            outcome = await self._expire_register(register, decide, policy, decide)
         except VersioningNeeded as needed:
             outcome = await self._expire_in_container(register, decide, policy, needed)
         return outcome, decide.new_record
@@ -415,7 +440,14 @@ class ObjectRecords:
 
         async def use(handle: ContainerHandle) -> MutationResult:
             decide.container_versioning = handle.record.attributes.get(versions.ATTRIBUTE, "")
-            return await self._expire_register(_shard_register(handle, reported), decide, policy)
+            register = _shard_register(handle, reported)
+            where = ObjectName(needed.account, needed.container, reported.name.decode())
+            run = partial(self._expire_register, register, decide, policy)
+            if register == register_of(handle, where) and self._changes.has_consumers(
+                handle, where
+            ):
+                return await self._changes.record(handle, where, decide, decide.describe, run)
+            return await run(decide)
 
         try:
             return await self._containers.with_handle(needed.account, needed.container, use)
@@ -425,7 +457,7 @@ class ObjectRecords:
             return outcome._replace(certain=False)
 
     async def _expire_register(
-        self, register: Register, decide: ExpireMutation, policy: Policy
+        self, register: Register, expiry: ExpireMutation, policy: Policy, decide: Decide
     ) -> MutationResult:
         while True:
             try:
@@ -433,7 +465,7 @@ class ObjectRecords:
             # If the blob turns out to be unneeded, the sweep removes it.
             except BlobNeeded as old:
                 written = await self._blobs.write(policy, register.range_id, old.inline)
-                decide.inline_blobs[old.inline] = written
+                expiry.inline_blobs[old.inline] = written
 
     # -- Blob ownership ----------------------------------------------------------------------------
 

@@ -26,6 +26,7 @@ from store.object_records import (
     overflow_name_of,
 )
 from store.paged_history import PagedHistory
+from store.pending_changes import Kind, ObjectChange, change_of
 from store.record import (
     ObjectName,
     ObjectRecord,
@@ -55,6 +56,7 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
     fetched: dict[str, ObjectRecord] = {}
     pages = PagedHistory(env.random_bytes)
     result: list[tuple[ObjectRecord, bytes]] = []
+    effects: list[ObjectChange] = []
 
     def changed(old: ObjectRecord) -> ObjectRecord:
         rest = None
@@ -88,6 +90,7 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
             parts=draft.parts or old.parts,
         )
         result.append((new, b""))
+        effects[:] = [change_of(Kind.TOUCH if touch else Kind.UPDATE, new)._replace(previous=old)]
         return new if rest is None else versions.restrip_overflow(new, rest)
 
     def decide(current: StoredRecord) -> NewRecord:
@@ -108,7 +111,7 @@ async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_objec
     missed = ""
     while True:
         try:
-            outcome = await records.mutate_version(where, pages, decide)
+            outcome = await records.mutate_version(where, pages, decide, lambda: effects)
         except TimeNeeded:
             confirmed_us = await records.lock_time_us()
             continue

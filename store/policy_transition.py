@@ -11,6 +11,7 @@ from store.body import StoredBody
 from store.contract import AttributeChange, Check
 from store.decision import live_version, source_changed
 from store.paged_history import PagedHistory
+from store.pending_changes import Kind, ObjectChange, change_of
 from store.record import Extent, ObjectRecord
 from store.register_types import NewRecord, StoredRecord
 
@@ -40,6 +41,7 @@ class PolicyTransition:
         self._check = check
         self.pages = PagedHistory(env.random_bytes)
         self.replaced: ObjectRecord | None = None
+        self._moved: ObjectRecord | None = None
 
     def __call__(self, current: StoredRecord) -> NewRecord:
         """Return the updated record.
@@ -54,7 +56,12 @@ class PolicyTransition:
             raise source_changed()
         self.replaced = None if self._body is None else version
         stamp = wire.NOTHING_NEW if self._body is None else self._body.stamp
-        return self.pages.replace(current, self._transitioned(version), stamp=stamp)
+        self._moved = self._transitioned(version)
+        return self.pages.replace(current, self._moved, stamp=stamp)
+
+    def describe(self) -> list[ObjectChange]:
+        """Return the effect of the last call."""
+        return [change_of(Kind.MOVE, self._moved)]
 
     def _transitioned(self, old: ObjectRecord) -> ObjectRecord:
         if self._check is not None:

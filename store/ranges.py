@@ -108,10 +108,12 @@ class Ranges:
         summary: type[S],
         *,
         hidden: bool = False,
+        fences: bool = False,
     ) -> ListedPage[S]:
         """Return one page of rows with summaries of the given type.
 
-        `hidden` also includes deleted objects that still have versions.
+        `hidden` also includes deleted objects that still have versions. With `fences`, the page
+        includes every write of an earlier stage that will ever be acknowledged.
 
         Raises:
             Stale: The range was fenced.
@@ -130,6 +132,7 @@ class Ranges:
             query.limit,
             query.reverse,
             hidden=hidden,
+            fences=fences,
         )
         for _ in range(MOVED_TRIES):
             try:
@@ -229,7 +232,7 @@ class Ranges:
         first rewritten to all replicas.
         """
         register = Register(call.range_id, row.name.encode(), call.stage)
-        if _is_damaged(row):
+        if _is_damaged(row) or call.fences:  # Unlike a read, a prepare fences its replicas.
             await self._registers.renew(register)
         stored = await self._registers.read(register, inline=False)
         if not stored.flags & call.visible_flags:

@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+import msgspec
+
 from core import limits
 from core.ballot import ZERO
 from core.errors import Refused
 from objectd import wire
 from store import envelope as envelopes
 from store.envelope import NIL, Envelope
+from store.pending_changes import ChangeList
 from store.propose import QuorumValue
 
 RECORD_BYTES_MAX = limits.RECORD_META_BYTES_MAX + limits.INLINE_BYTES_MAX
@@ -38,6 +41,7 @@ class StoredRecord(NamedTuple):
     summary: bytes = b""
     size: int = 0
     expires_s: int = 0
+    changes: ChangeList | None = None
 
     @property
     def exists(self) -> bool:
@@ -50,7 +54,8 @@ class NewRecord(NamedTuple):
 
     A `record` of NIL creates a tombstone. `stamp` is the lowest generation in which its newly
     referenced blobs were written or touched. `frees_space` means that the record is a step of a
-    deletion, and may use the reserve of a nearly full device.
+    deletion, and may use the reserve of a nearly full device. Unless `changes` is set, the
+    register keeps its list of changes.
     """
 
     record: bytes
@@ -61,6 +66,7 @@ class NewRecord(NamedTuple):
     expires_s: int = 0
     stamp: int = wire.NOTHING_NEW
     frees_space: bool = False
+    changes: ChangeList | None = None
 
 
 class MutationResult(NamedTuple):
@@ -97,7 +103,7 @@ def accept_head(
             register.range_id,
             register.name,
             ballot,
-            new.flags | (wire.TOMBSTONE if new.record == NIL else 0),
+            _flags_of(new),
             new.size,
             new.expires_s,
             wire.digest_of(body),
@@ -111,6 +117,28 @@ def accept_head(
     )
 
 
+def _flags_of(new: NewRecord) -> int:
+    """Return a record's flags. A deleted name is no tombstone until its changes have left it."""
+    flags = new.flags & ~(wire.PENDING | wire.TOMBSTONE)
+    if new.changes is not None and new.changes.pending:
+        return flags | wire.PENDING
+    return flags | wire.TOMBSTONE if new.record == NIL else flags
+
+
+def with_changes_of(parent: Envelope, new: NewRecord) -> NewRecord:
+    """Return `new` with the changes of the record that it replaces, unless it has its own list."""
+    keeps = parent.changes is not None and new.changes is None
+    return new._replace(changes=parent.changes) if keeps else new
+
+
+def body_of(parent: Envelope, request_id: bytes, new: NewRecord) -> bytes:
+    """Encode the summary, the envelope and the inline data that replace `parent`."""
+    child = envelopes.child_envelope(parent, request_id, new.record)
+    if new.changes is not None:
+        child = msgspec.structs.replace(child, changes=new.changes)
+    return b"".join((new.summary, envelopes.encode_envelope(child), new.inline))
+
+
 def unchanged_record(current: StoredRecord) -> NewRecord:
     """Return a NewRecord that stores the current value again."""
     return NewRecord(
@@ -120,13 +148,15 @@ def unchanged_record(current: StoredRecord) -> NewRecord:
         current.flags,
         current.size,
         current.expires_s,
+        changes=current.changes,
     )
 
 
 def written_record(ballot: bytes, new: NewRecord) -> StoredRecord:
     """Return the value that a read finds after `new`, which is no tombstone, was accepted."""
+    inline, flags = bytes(new.inline), _flags_of(new)
     return StoredRecord(
-        ballot, new.flags, new.record, bytes(new.inline), new.summary, new.size, new.expires_s
+        ballot, flags, new.record, inline, new.summary, new.size, new.expires_s, new.changes
     )
 
 
@@ -151,6 +181,7 @@ def stored_of(value: QuorumValue, envelope: Envelope) -> StoredRecord:
         bytes(value.body[: state.summary_bytes]),
         state.size,
         state.expires_s,
+        envelope.changes,
     )
 
 

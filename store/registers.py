@@ -45,10 +45,12 @@ from store.register_types import (
     Register,
     StoredRecord,
     accept_head,
+    body_of,
     check_size,
     envelope_of,
     stored_of,
     unchanged_record,
+    with_changes_of,
     written_record,
 )
 from store.round import HEDGE_S, Replies, Round, preferred_replicas
@@ -168,8 +170,7 @@ class Registers(RegisterReader):
         new, _ = call_decide(decide, ABSENT)
         if new is None:  # The prepare's result is old, so it cannot justify a response.
             return None
-        child = envelopes.child_envelope(envelope_of(value), ballot, new.record)
-        body = b"".join((new.summary, envelopes.encode_envelope(child), new.inline))
+        body = body_of(envelope_of(value), ballot, new)
         check_size(new, body)
         head = accept_head(register, value.generation, ballot, new=new, body=body, alone=True)
         accept_round = self._begin_accept(
@@ -280,8 +281,8 @@ class Registers(RegisterReader):
         new, rejection = (None, None) if done else call_decide(decide, current)
         request_id, body = attempt.request_id or ballot, b""
         if new is not None:
-            child = envelopes.child_envelope(parent, request_id, new.record)
-            body = b"".join((new.summary, envelopes.encode_envelope(child), new.inline))
+            new = with_changes_of(parent, new)
+            body = body_of(parent, request_id, new)
             try:
                 check_size(new, body)
             # An accept from an earlier attempt may already be in flight.

@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from apid.operate.backup_checks import check_backups
+from apid.operate.event_checks import check_events
 from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, check_cloud, is_serving
 from apid.operate.processes import AGENT_SUPERVISOR, processes
 from apid.operate.shared_settings_checks import check_shared_settings
@@ -78,6 +79,7 @@ def check_installation(installation: Installation) -> Iterator[Finding]:
         check_cloud(env, installation, rows, lambda: fetch_network_agents(env, installation))
     )
     config = installation.config()
+    yield from asyncio.run(check_events(env, installation))
     if config.database and config.cluster_listen is not None:
         from apid.operate.ha_checks import check_high_availability
 

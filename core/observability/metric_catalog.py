@@ -116,7 +116,13 @@ RECORD_CACHE_SIZE = _requests.gauge(
 )
 BUCKET_EVENTS_DROPPED = _requests.counter(
     "bucket_events_dropped_total",
-    "Bucket events whose queue or topic was missing or denied the bucket.",
+    "Bucket events whose destination was missing or denied the bucket, or whose backlog was full.",
+)
+BUCKET_EVENTS_WAITING = _requests.gauge(
+    "bucket_events_waiting", "Bucket events of the whole cloud that are not yet delivered."
+)
+BUCKET_EVENTS_DELAY = _requests.gauge(
+    "bucket_events_delay_seconds", "Age of the oldest bucket event that is not yet delivered."
 )
 STORAGE_CALLS = _requests.counter(
     "storage_calls_total",

@@ -28,8 +28,7 @@ class InternalClient(Protocol):
 class BucketEvents(msgspec.Struct, frozen=True):
     """Messages from the bucket `source_arn` for the SQS queue or SNS topic `arn`.
 
-    With `needs_grant`, the destination's policy must allow them even within one project. Without
-    `bodies`, the call only checks that the project has room for an event.
+    With `needs_grant`, the destination's policy must allow them even within one project.
 
     Another service publishes to a topic of `project_id` by setting `sender` to its service
     principal and the subject. `source_arn` is then that service's resource.

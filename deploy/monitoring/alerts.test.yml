@@ -287,6 +287,36 @@ tests:
         exp_samples:
           - {labels: '{job="ringstack",node="a",state="unreachable"}', value: 1}
 
+  - name: RingstackBucketEventsDelayed
+    interval: 1m
+    input_series:
+      - series: ringstack_bucket_events_delay_seconds{job="ringstack",node="a"}
+        values: 0+60x20
+    alert_rule_test:
+      - {alertname: RingstackBucketEventsDelayed, eval_time: 9m, exp_alerts: []}
+    promql_expr_test:
+      - expr: |
+          sum without (alertname, alertstate, severity)
+            (ALERTS{alertname="RingstackBucketEventsDelayed", alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{job="ringstack"}', value: 1}
+
+  - name: RingstackBucketEventsDropped
+    interval: 1m
+    input_series:
+      - series: ringstack_bucket_events_dropped_total{job="ringstack",node="a"}
+        values: 0x10 3x10
+    alert_rule_test:
+      - {alertname: RingstackBucketEventsDropped, eval_time: 9m, exp_alerts: []}
+    promql_expr_test:
+      - expr: |
+          sum without (alertname, alertstate, severity)
+            (ALERTS{alertname="RingstackBucketEventsDropped", alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{job="ringstack"}', value: 1}
+
   - name: RingstackClockOffset
     interval: 1m
     input_series:

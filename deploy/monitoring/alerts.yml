@@ -175,6 +175,28 @@ groups:
             Run `ringstack node list` on the node. Start the missing nodes, or check the network
             between the nodes.
 
+      - alert: RingstackBucketEventsDelayed
+        expr: max by (job) (ringstack_bucket_events_delay_seconds) > 600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Bucket events have been waiting for {{ $value | humanizeDuration }}.
+          remedy: >-
+            Run `ringstack doctor` to see the buckets, their destinations and the last errors.
+
+      - alert: RingstackBucketEventsDropped
+        expr: sum by (job) (increase(ringstack_bucket_events_dropped_total[15m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Bucket events have been dropped.
+          remedy: >-
+            Search `ringstack logs proxy` for "dropping events" to see the buckets and the reasons.
+
       - alert: RingstackClockOffset
         expr: |
           abs(ringstack_clock_timestamp_seconds - timestamp(ringstack_clock_timestamp_seconds)) > 5

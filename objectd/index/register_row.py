@@ -40,6 +40,8 @@ def apply_register(
             generation.save_replaced(old)
         if old.expires_s:
             device.index.delete(rows.expiry_key(old.expires_s, range_id, name))
+        if old.flags & wire.PENDING:
+            device.index.delete(rows.pending_key(range_id, name))
     else:
         device.register_count += 1
     end = head.summary_bytes + head.meta_bytes
@@ -62,6 +64,8 @@ def apply_register(
     device.index.put(key, rows.pack_register(row))
     if head.expires_s and head.flags & wire.LIVE:
         device.index.put(rows.expiry_key(head.expires_s, range_id, name), b"")
+    if head.flags & wire.PENDING:
+        device.index.put(rows.pending_key(range_id, name), b"")
     device.account_segment(scanned.position, 1)
     device.count_register(range_id, name, old, row)
     if damaged:

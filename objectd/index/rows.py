@@ -4,6 +4,7 @@ The first byte of a key selects its table:
 
 - `R range name`: register row.
 - `E expiry range name`: empty value, ordered by time.
+- `C range name`: empty value, for a register with pending changes.
 - `B partition blob fragment`: blob row.
 - `S partition range`: statistics and ballot stage.
 - `P policy partition fragment`: tally of pieces.
@@ -31,6 +32,7 @@ from objectd.log.record import LogPosition
 
 REGISTER_TABLE = b"R"
 EXPIRY_TABLE = b"E"
+PENDING_TABLE = b"C"
 BLOB_TABLE = b"B"
 STATS_TABLE = b"S"
 PIECE_TALLY_TABLE = b"P"
@@ -158,6 +160,11 @@ def register_key(range_id: bytes, name: bytes) -> bytes:
 def expiry_key(expires_s: int, range_id: bytes, name: bytes) -> bytes:
     """Return the key of a register's entry in the expiry table."""
     return EXPIRY_TABLE + expires_s.to_bytes(8, "big") + range_id + name_key(name)
+
+
+def pending_key(range_id: bytes, name: bytes) -> bytes:
+    """Return the key of a register's entry in the table of pending changes."""
+    return PENDING_TABLE + range_id + name_key(name)
 
 
 def blob_prefix(partition: int, blob: bytes) -> bytes:

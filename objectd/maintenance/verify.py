@@ -183,8 +183,8 @@ def _check_tallies(
 
 
 def _check_expiries(device: Device) -> Iterator[Problem]:
-    """Look up the expiry entry of every register, and count the entries that are left over."""
-    recorded = sum(1 for _ in device.index.scan(rows.EXPIRY_TABLE, b"F"))
+    """Look up the expiry and change entries of every register, and count those left over."""
+    recorded = sum(1 for _ in device.index.scan(rows.PENDING_TABLE, b"F"))
     expected = matched = 0
     for key, value in device.index.scan(rows.REGISTER_TABLE, b"S"):
         row = rows.unpack_register(value)
@@ -192,6 +192,9 @@ def _check_expiries(device: Device) -> Iterator[Problem]:
             expiry_key = rows.expiry_key(row.expires_s, key[1:17], row.name or key[17:])
             expected += 1
             matched += device.index.get(expiry_key) is not None
+        if row.flags & wire.PENDING:
+            expected += 1
+            matched += device.index.get(rows.PENDING_TABLE + key[1:]) is not None
     if wrong := recorded + expected - 2 * matched:
         yield "count", f"{wrong} expiry entries do not match the registers"
 

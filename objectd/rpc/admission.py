@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from core.limits import MIB
 from core.rpc.frame import Frame
-from objectd import maintenance_wire, wire
+from objectd import change_wire, maintenance_wire, wire
 from objectd.device import FULL_RESERVE_BYTES, Device
 from objectd.index.rows import RegisterRow
 
@@ -64,6 +64,8 @@ def _is_vote(call: Frame) -> bool:
         return wire.decode_read(call.head).config != wire.ANY_CONFIG
     if call.operation == wire.LIST:
         return wire.decode_list(call.head).config != wire.ANY_CONFIG
+    if call.operation == wire.PENDING_CHANGES:
+        return bool(change_wire.decode_pending_call(call.head).range_id)
     if call.operation == wire.RANGES:
         return maintenance_wire.decode_ranges_call(call.head).counted
     if call.operation == wire.STATS:

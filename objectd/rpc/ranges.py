@@ -1,4 +1,4 @@
-"""RPC handlers that query index ranges: listings, statistics and expired registers."""
+"""RPC handlers that query index ranges: listings, statistics, expiry and pending changes."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ import msgspec
 from core.errors import Corrupt
 from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
-from objectd import wire
+from objectd import change_wire, wire
 from objectd.device import Device
 from objectd.index import rows
 from objectd.index.listing import Pager
 from objectd.index.listing_cache import PageCache
 from objectd.rpc.blobs import Spawn
-from objectd.rpc.registers import RegisterCalls
+from objectd.rpc.registers import RegisterCalls, resume_after_write
 from objectd.rpc.ring import RingCalls
 
 
@@ -31,6 +31,7 @@ class RangeCalls:
             wire.LIST: self._list,
             wire.STATS: self._stats,
             wire.EXPIRED: self._expired,
+            wire.PENDING_CHANGES: self._pending_changes,
         }
 
     def _list(self, device: Device, connection: ServerConnection, call: Frame) -> None:
@@ -38,6 +39,8 @@ class RangeCalls:
         if self._ring.reject_misplaced(connection, call, message.range_id, message.config):
             return
         if self._registers.reject_stale(device, connection, call, message.range_id, message.stage):
+            return
+        if message.fences and not self._is_fenced(device, connection, call, message):
             return
         page = self._cached_page(device, message)
         if page is not None:
@@ -53,6 +56,19 @@ class RangeCalls:
             return
         self._pages.put(_page_key(device, message), version, page)
         _reply_page(connection, call, message, page)
+
+    def _is_fenced(
+        self,
+        device: Device,
+        connection: ServerConnection,
+        call: Frame,
+        message: wire.ListCall | change_wire.PendingCall,
+    ) -> bool:
+        """Return True if the call's stage is durable. Otherwise write it, and repeat the call."""
+        retry = resume_after_write(
+            connection, call, lambda: self.operations[call.operation](device, connection, call)
+        )
+        return self._registers.has_reached(device, message.range_id, message.stage, 0, retry)
 
     async def _continue_list(
         self,
@@ -125,21 +141,41 @@ class RangeCalls:
     def _expired(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_expired_call(call.head)
         end = rows.EXPIRY_TABLE + message.before_s.to_bytes(8, "big")
-        expired_rows: list[wire.ExpiredRow] = []
-        cursor = b""
-        for key, _ in device.index.scan(rows.EXPIRY_TABLE + message.after, end):
-            if len(expired_rows) >= message.limit:
-                cursor = key[1:]
-                break
-            range_id = key[9 : 9 + wire.RANGE_BYTES]
-            value = device.index.get(rows.REGISTER_TABLE + key[9:])
-            if value is None:
-                continue
-            row = rows.unpack_register(value)
-            name = row.name or key[9 + wire.RANGE_BYTES :]
-            stage = device.stats(range_id).stage
-            expired_rows.append(wire.ExpiredRow(range_id, name, row.ballot, stage))
-        connection.reply(call, wire.OK, cursor, wire.encode(expired_rows))
+        _reply_rows(device, connection, call, rows.EXPIRY_TABLE + message.after, end, message.limit)
+
+    def _pending_changes(self, device: Device, connection: ServerConnection, call: Frame) -> None:
+        message = change_wire.decode_pending_call(call.head)
+        range_id, stage = message.range_id, message.stage
+        if range_id and (
+            self._ring.reject_misplaced(connection, call, range_id, message.config)
+            or self._registers.reject_stale(device, connection, call, range_id, stage)
+            or not self._is_fenced(device, connection, call, message)
+        ):
+            return
+        start = rows.PENDING_TABLE + (message.after or range_id)
+        end = rows.PENDING_TABLE + range_id + b"\xff" * 24
+        _reply_rows(device, connection, call, start, end, message.limit)
+
+
+def _reply_rows(
+    device: Device, connection: ServerConnection, call: Frame, start: bytes, end: bytes, limit: int
+) -> None:
+    """Reply with the registers to which the entries of the expiry or change table refer."""
+    offset = 9 if start.startswith(rows.EXPIRY_TABLE) else 1  # Of the range ID in each key.
+    listed: list[wire.ExpiredRow] = []
+    cursor = b""
+    for key, _ in device.index.scan(start, end):
+        if len(listed) >= limit:
+            cursor = key[1:]
+            break
+        range_id = key[offset : offset + wire.RANGE_BYTES]
+        value = device.index.get(rows.REGISTER_TABLE + key[offset:])
+        if value is None:
+            continue
+        row = rows.unpack_register(value)
+        name = row.name or key[offset + wire.RANGE_BYTES :]
+        listed.append(wire.ExpiredRow(range_id, name, row.ballot, device.stats(range_id).stage))
+    connection.reply(call, wire.OK, cursor, wire.encode(listed))
 
 
 def _version(device: Device, message: wire.ListCall) -> tuple[bytes, bytes]:

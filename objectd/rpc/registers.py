@@ -39,7 +39,7 @@ from objectd.rpc.ring import RingCalls, Slot
 log = logging.getLogger("ringstack.objectd")
 
 # Flags that a record may have on the wire.
-FLAGS = wire.LIVE | wire.TOMBSTONE | wire.HAS_BLOBS | wire.HIDDEN
+FLAGS = wire.LIVE | wire.TOMBSTONE | wire.HAS_BLOBS | wire.HIDDEN | wire.PENDING
 _LAST_WRITE_STAGE = wire.RETIRED_STAGE - 1
 
 

@@ -10,38 +10,37 @@ from urllib.parse import quote_plus
 import msgspec
 
 from proxy.access.principal import canonical_id
-from store.record import ObjectName, ObjectRecord
+from proxy.notification import rules
+from store.changes.backlog import Address, Change
 
-
-class Event(NamedTuple):
-    """A change of an object.
-
-    Attributes:
-        order_us: A time that grows with each change of the key, and becomes the `sequencer`.
-        record: The created object, or None for a removal.
-        version_id: The affected version, with b"" for the null version. None without versioning.
-    """
-
-    name: str
-    order_us: int
-    record: ObjectRecord | None = None
-    version_id: bytes | None = None
+SERVICE = "s3.amazonaws.com"
 
 
 class Origin(NamedTuple):
     """The request that caused an event. `user_id` is empty if the request had no user."""
 
-    time_us: int
-    region: str
     request_id: str
     user_id: str
     address: str
 
 
-def event_of(name: str, record: ObjectRecord) -> Event:
-    """Return the event for a new object or delete marker."""
-    version_id = None if record.versions is None else record.version_id
-    return Event(name, record.modified_us, None if record.is_marker else record, version_id)
+class Event(msgspec.Struct, array_like=True, frozen=True):
+    """An event as the change record stores it. `Rule` describes the fields of its rule.
+
+    Attributes:
+        version_id: The affected version, with b"" for the null version. None without versioning.
+        size: The size of the object in bytes, or None for a removal.
+    """
+
+    name: str
+    rule_id: str
+    project_id: str
+    needs_grant: bool
+    origin: Origin
+    version_id: bytes | None = None
+    size: int | None = None
+    etag: str = ""
+    storage_class: str = ""
 
 
 def bucket_arn(bucket: str) -> str:
@@ -49,44 +48,50 @@ def bucket_arn(bucket: str) -> str:
     return f"arn:aws:s3:::{bucket}"
 
 
-def render_event(event: Event, where: ObjectName, rule_id: str, origin: Origin) -> str:
-    """Return the message for one event."""
-    subject: dict[str, str | int] = {"key": quote_plus(where.name, safe="/")}
-    if event.record is not None:
-        # The stored entity tag of a Swift manifest or link has parameters after a semicolon.
-        subject |= {"size": event.record.size, "eTag": event.record.etag.partition(";")[0]}
+def render_event(event: Event, change: Change, address: Address, region: str) -> str:
+    """Return the message for the event that `change` holds."""
+    subject: dict[str, str | int] = {"key": quote_plus(change.key, safe="/")}
+    if event.size is not None:
+        subject |= {"size": event.size, "eTag": event.etag}
     if event.version_id is not None:
         subject["versionId"] = event.version_id.hex() or "null"
-    subject["sequencer"] = f"{event.order_us:018X}"
-    record = {
-        "eventVersion": "2.1",
+    subject["sequencer"] = f"{change.sequence:018X}"
+    origin = event.origin
+    principal = f"AWS:{origin.user_id}" if origin.user_id else "Anonymous"
+    if event.name in {*rules.EXPIRATIONS, rules.TRANSITION}:
+        origin, principal = Origin(f"{change.sequence:016X}", "", SERVICE), SERVICE
+    record: dict[str, object] = {
+        "eventVersion": "2.1" if event.name in {*rules.CREATED, *rules.REMOVED} else "2.3",
         "eventSource": "aws:s3",
-        "awsRegion": origin.region,
-        "eventTime": _format_time(origin.time_us),
+        "awsRegion": region,
+        "eventTime": _format_time(change.time_us),
         "eventName": event.name,
-        "userIdentity": {"principalId": f"AWS:{origin.user_id}" if origin.user_id else "Anonymous"},
+        "userIdentity": {"principalId": principal},
         "requestParameters": {"sourceIPAddress": origin.address},
         "responseElements": {"x-amz-request-id": origin.request_id, "x-amz-id-2": _host_id(origin)},
         "s3": {
             "s3SchemaVersion": "1.0",
-            "configurationId": rule_id,
+            "configurationId": event.rule_id,
             "bucket": {
-                "name": where.container,
-                "ownerIdentity": {"principalId": canonical_id(where.account)},
-                "arn": bucket_arn(where.container),
+                "name": address.container,
+                "ownerIdentity": {"principalId": canonical_id(address.account)},
+                "arn": bucket_arn(address.container),
             },
             "object": subject,
         },
     }
+    if event.name == rules.TRANSITION:
+        transition = {"destinationStorageClass": event.storage_class}
+        record["lifecycleEventData"] = {"transitionEventData": transition}
     return msgspec.json.encode({"Records": [record]}).decode()
 
 
-def render_test_event(bucket: str, origin: Origin) -> str:
+def render_test_event(bucket: str, origin: Origin, time_us: int) -> str:
     """Return the message that validates a destination."""
     message = {
         "Service": "Amazon S3",
         "Event": "s3:TestEvent",
-        "Time": _format_time(origin.time_us),
+        "Time": _format_time(time_us),
         "Bucket": bucket,
         "RequestId": origin.request_id,
         "HostId": _host_id(origin),

@@ -13,7 +13,7 @@ from urllib.parse import unquote_plus
 import msgspec
 
 ATTRIBUTE = "s3:notification"
-SHARED_FORMAT = 5  # A proxy of an earlier format would ignore the attribute.
+SHARED_FORMAT = 6  # A proxy of an earlier format does not know all event types.
 
 PUT = "ObjectCreated:Put"
 POST = "ObjectCreated:Post"
@@ -21,13 +21,23 @@ COPY = "ObjectCreated:Copy"
 COMPLETE = "ObjectCreated:CompleteMultipartUpload"
 DELETE = "ObjectRemoved:Delete"
 MARKER_CREATED = "ObjectRemoved:DeleteMarkerCreated"
+EXPIRED = "LifecycleExpiration:Delete"
+EXPIRY_MARKER_CREATED = "LifecycleExpiration:DeleteMarkerCreated"
+TRANSITION = "LifecycleTransition"
+TAGGING_PUT = "ObjectTagging:Put"
+TAGGING_DELETE = "ObjectTagging:Delete"
+ACL_PUT = "ObjectAcl:Put"
 
-_CREATED, _REMOVED = (PUT, POST, COPY, COMPLETE), (DELETE, MARKER_CREATED)
+CREATED, REMOVED = (PUT, POST, COPY, COMPLETE), (DELETE, MARKER_CREATED)
+EXPIRATIONS, TAGGING = (EXPIRED, EXPIRY_MARKER_CREATED), (TAGGING_PUT, TAGGING_DELETE)
+_NAMES = (*CREATED, *REMOVED, *EXPIRATIONS, TRANSITION, *TAGGING, ACL_PUT)
 # The event names that each event type of a configuration selects.
 EVENT_TYPES: Mapping[str, tuple[str, ...]] = {
-    "s3:ObjectCreated:*": _CREATED,
-    "s3:ObjectRemoved:*": _REMOVED,
-    **{f"s3:{name}": (name,) for name in (*_CREATED, *_REMOVED)},
+    "s3:ObjectCreated:*": CREATED,
+    "s3:ObjectRemoved:*": REMOVED,
+    "s3:LifecycleExpiration:*": EXPIRATIONS,
+    "s3:ObjectTagging:*": TAGGING,
+    **{f"s3:{name}": (name,) for name in _NAMES},
 }
 
 

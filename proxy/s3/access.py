@@ -15,6 +15,8 @@ from proxy.access.acl import Grants
 from proxy.access.ownership import FOREIGN_ATTRIBUTE
 from proxy.access.public_access_block import PublicAccessBlock, public_access_block_of
 from proxy.access.public_policy import is_public
+from proxy.notification.rules import ACL_PUT
+from proxy.notification.selection import name_event
 from proxy.s3 import acl, metadata
 from proxy.s3.authorization import check_new_object_acl, reauthorize
 from proxy.s3.call import Call, xml_response
@@ -185,6 +187,7 @@ async def put_object_acl(call: Call) -> Response:
             else attributes | {access_acl.ATTRIBUTE: acl_attribute},
         )
 
+    name_event(ACL_PUT)
     await call.store.update_object(call.where, change, touch=False, version_id=version_id)
     return Response(200)
 

@@ -81,6 +81,7 @@ from proxy.s3.storage_class import PolicyByClass
 from proxy.s3.versioning import marker_headers
 from proxy.s3.xml import error_document
 from proxy.traffic import BUCKET_CONTEXT_KEY
+from store import container_pins
 from store.contract import Deleted, Store
 
 log = logging.getLogger("ringstack.s3")
@@ -209,7 +210,7 @@ class S3Api:
         self._env = env
         self._authenticator = authenticator
         self.region = region
-        self.notifier: Notifier | None = None  # The notifier of a `NotifyingStore` below `store`.
+        self.notifier: Notifier | None = None
         self._classes = classes
         self._domains = tuple(domain.lower() for domain in domains)
         self._hosts: dict[bytes, str] = {}
@@ -225,6 +226,7 @@ class S3Api:
 
         Every failure becomes an S3 error document, or an error page for a website host.
         """
+        container_pins.begin()
         request_id = request.context.get("id")
         if request_id is None:
             request_id = self._env.random_bytes(8).hex().upper()

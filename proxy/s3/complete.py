@@ -23,8 +23,6 @@ from typing import NamedTuple
 from core import limits
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
 from core.http.server import Response
-from proxy.notification.message import event_of
-from proxy.notification.rules import COMPLETE
 from proxy.s3 import checksum, encryption, storage_class, upload
 from proxy.s3.authorization import commit_check, reauthorize
 from proxy.s3.call import Call, xml_response
@@ -379,15 +377,10 @@ async def _current_object(call: Call) -> StoredObject | None:
 
 
 async def _completed_object(call: Call, upload_id: str) -> StoredObject | None:
-    """Return the object at the key if this upload created it, otherwise None.
-
-    The object's event is sent again, because the attempt that created it may have failed there.
-    """
+    """Return the object at the key if this upload created it, otherwise None."""
     current = await _current_object(call)
     if current is None or current.record.attributes.get(upload.UPLOAD_ID) != upload_id:
         return None
-    if call.notifier is not None:
-        await call.notifier.notify(call.where, event_of(COMPLETE, current.record))
     return current
 
 

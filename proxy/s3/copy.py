@@ -15,8 +15,8 @@ from proxy.access.condition import request_tag_conditions
 from proxy.archive_names import ARCHIVE
 from proxy.bucket_directory import BucketLocation
 from proxy.encryption.bucket_default import default_encryption_of
-from proxy.notification.notifier import name_uploads
 from proxy.notification.rules import COPY as COPY_EVENT
+from proxy.notification.selection import name_event
 from proxy.s3 import (
     access,
     checksum,
@@ -255,7 +255,7 @@ async def _store_copy(
     call: Call, source: Source, draft: Draft, algorithm: Algorithm | None
 ) -> StoredObject:
     """Store the copy by referencing the source's blobs, or by streaming if necessary."""
-    name_uploads(COPY_EVENT)
+    name_event(COPY_EVENT)
     keeps_old_version = VERSIONING in call.bucket_attributes or ARCHIVE in call.bucket_attributes
     if source.stored_object.where != call.where or source.large is not None or keeps_old_version:
         await call.remaining_quota(source.size)

@@ -22,7 +22,9 @@ from typing import NamedTuple, cast
 
 from core.env import Env
 from core.errors import Conflict, NotFound, PreconditionFailed, RingstackError
+from core.observability.request_scope import RequestScope
 from proxy.caller import Identity
+from proxy.notification.selection import BY_LIFECYCLE
 from proxy.quota import Quotas
 from proxy.s3 import lifecycle, storage_class, upload
 from proxy.s3.call import Call
@@ -32,6 +34,7 @@ from proxy.s3.multipart import abort_upload
 from proxy.s3.route import Target
 from proxy.s3.sigv4 import Verified
 from proxy.s3.storage_class import PolicyByClass
+from store import container_pins
 from store.concurrent import map_concurrently
 from store.contract import PRUNE_VERSIONS_MAX, Store
 from store.record import (
@@ -165,10 +168,14 @@ class LifecycleWorker:
                 return counts
             for row in page.rows:
                 account, _, bucket = row.name.partition("/")
+                container_pins.begin()  # A deleted bucket's rules must not reach its successor.
                 try:
-                    counts += await self._process_bucket(account, bucket, now_us)
+                    with RequestScope({BY_LIFECYCLE: True}):
+                        counts += await self._process_bucket(account, bucket, now_us)
                 except Exception:  # Continue with the other buckets.
                     log.exception("lifecycle processing of %s failed and will be retried", row.name)
+                finally:
+                    container_pins.release()
             if not page.truncated or not page.rows:
                 return counts
             marker = page.rows[-1].name

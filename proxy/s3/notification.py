@@ -29,9 +29,8 @@ SKIP_VALIDATION = b"x-amz-skip-destination-validation"
 _ARN = re.compile(r"arn:aws:(sqs|sns):([\w-]*):([0-9]{12}):[\w-]{1,256}(\.fifo)?", re.ASCII)
 # Event types of Amazon S3 that this store never sends.
 _UNSENT_EVENTS = re.compile(
-    r"s3:(ReducedRedundancyLostObject|LifecycleTransition|IntelligentTiering"
-    r"|(ObjectRestore|Replication|LifecycleExpiration|ObjectTagging|ObjectAcl|ObjectAnnotation)"
-    r":(\*|\w{1,64}))"
+    r"s3:(ReducedRedundancyLostObject|IntelligentTiering"
+    r"|(ObjectRestore|Replication|ObjectAnnotation):(\*|\w{1,64}))"
 )
 _UNSUPPORTED = {
     "CloudFunctionConfiguration": "Lambda functions",

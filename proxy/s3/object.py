@@ -8,6 +8,8 @@ from typing import NamedTuple
 from core.errors import NotFound
 from core.http.server import Response
 from proxy.access.condition import request_tag_conditions
+from proxy.notification.rules import TAGGING_DELETE, TAGGING_PUT
+from proxy.notification.selection import name_event
 from proxy.s3 import (
     access,
     checksum,
@@ -207,7 +209,8 @@ def add_checksum_headers(
     elif not whole:
         return
     if value:
-        headers += ((algorithm.header, value), ("x-amz-checksum-type", kind))
+        headers.append((algorithm.header, value))
+    headers.append(("x-amz-checksum-type", kind))
 
 
 async def put_object(call: Call) -> Response:
@@ -358,6 +361,7 @@ async def _set_tags(call: Call, encoded_tags: str) -> list[tuple[str, str]]:
 
     version_id = version_of(call.query)
     await read_object(call, call.snapshot(version_id))
+    name_event(TAGGING_PUT if call.method == "PUT" else TAGGING_DELETE)
     updated = await call.store.update_object(call.where, change, touch=False, version_id=version_id)
     return version_headers(call, updated.record)
 

@@ -16,8 +16,8 @@ from core.http.server import Body, Response
 from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.authorization import write_context
 from proxy.caller import ANONYMOUS_IDENTITY, AccessKeyLookup, Identity
-from proxy.notification.notifier import name_uploads
 from proxy.notification.rules import POST
+from proxy.notification.selection import name_event
 from proxy.s3 import (
     access,
     acl,
@@ -232,7 +232,7 @@ async def _store_file(
     size_max = min(size for size in sizes if size is not None)
     stream = _stream_file(call.body, form, first_pieces, size_max=size_max, hasher=hasher)
     storage_policy = storage_class.policy_of(draft.attributes, call.storage_classes)
-    name_uploads(POST)
+    name_event(POST)
     return await call.store.put_object(
         call.where, stream, finish, check=commit_check(call.authorizations), policy=storage_policy
     )

@@ -40,6 +40,7 @@ from proxy.swift.errors import HTML, TEXT, SwiftError, response_of, status_page
 from proxy.swift.names import parse_path
 from proxy.swift.query import parse_query
 from proxy.traffic import BUCKET_CONTEXT_KEY
+from store import container_pins
 from store.contract import Store
 
 log = logging.getLogger("ringstack.swift")
@@ -110,6 +111,7 @@ class SwiftApi:
 
     async def handle(self, request: Request) -> Response:
         """Handle a request. This raises only if the client has disconnected."""
+        container_pins.begin()
         transaction = request.context.get("id") or self._new_transaction_id()
         try:
             response = await self._route(request)

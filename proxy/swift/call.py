@@ -93,7 +93,7 @@ class Call:
         # A container policy lets this caller from another account change the container's access
         # settings.
         self.may_change_access = False
-        # Attributes of the path's container, at most one second old. Authorization sets them.
+        # Attributes of the path's container, from the store's cache. Authorization sets them.
         self.container_attributes: Mapping[str, str] = EMPTY
         self.grants: dict[str, Grant] = {}  # Cached account ACL grants for the caller.
         # Permissions to check again when a change of the object commits.

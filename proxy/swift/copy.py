@@ -13,8 +13,8 @@ from core import limits
 from core.errors import PreconditionFailed
 from core.http.server import Response
 from proxy.large_objects import DLO, LINK, LINK_ACCOUNT, SLO, LargeObject, open_large
-from proxy.notification.notifier import name_uploads
 from proxy.notification.rules import COPY
+from proxy.notification.selection import name_event
 from proxy.snapshot import Snapshot
 from proxy.swift import condition, draft, large_object_get, manifest, metadata, ranges, slo, symlink
 from proxy.swift.auth import (
@@ -181,7 +181,7 @@ async def _copy_body(
     await check_quota(call, call.account, call.container, length)
     check = condition.write_check(call.headers) if call.method == "PUT" else None
     check = commit_check(call, call.where, check)
-    name_uploads(COPY)
+    name_event(COPY)
     if large is None and span is None:
         checksums = {
             key: value for key, value in record.attributes.items() if key.startswith(CHECKSUM)

@@ -20,8 +20,8 @@ from core.http.multipart_form import Part
 from core.http.server import BodyTruncated, Response
 from core.observability.request_scope import FORM
 from proxy.audit import name_account
-from proxy.notification.notifier import name_uploads
 from proxy.notification.rules import POST
+from proxy.notification.selection import name_event
 from proxy.snapshot import Snapshot
 from proxy.swift import draft, metadata, tempurl
 from proxy.swift.auth import authorize_expiry, check_container_rules, commit_check
@@ -165,7 +165,7 @@ async def _store(call: Call, form: FormReader, part: Part, fields: Mapping[str, 
         del digest
         return file_draft
 
-    name_uploads(POST)
+    name_event(POST)
     await call.store.put_object(
         where, _limited_body(form, size_max), finish, check=commit_check(call, where)
     )

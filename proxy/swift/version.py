@@ -12,8 +12,8 @@ from core.errors import NotFound
 from core.http.server import Response
 from proxy.access import acl, ownership
 from proxy.archive_names import DELETED_TYPE, draft_of
-from proxy.notification.notifier import name_uploads
 from proxy.notification.rules import COPY
+from proxy.notification.selection import name_event
 from proxy.snapshot import Snapshot
 from proxy.swift import condition, versioning
 from proxy.swift.auth import authorize_target, commit_check, may_copy_tags
@@ -82,7 +82,7 @@ async def restore(call: Call) -> Response:
     ):
         del restored_draft.attributes[TAGS]
     check = commit_check(call, where, condition.write_check(call.headers))
-    name_uploads(COPY)
+    name_event(COPY)
     stored = await call.store.copy_object(source_version, where, restored_draft, check=check)
     etag, modified = condition.record_etags(stored.record)[0], http_date(stored.record.modified_us)
     headers = [HTML, ("Etag", etag), ("Last-Modified", modified)]

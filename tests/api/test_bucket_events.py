@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import random
 import shutil
+from collections import defaultdict
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urljoin
@@ -12,13 +17,16 @@ from urllib.parse import urljoin
 import boto3
 import pytest
 import requests
+from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.api.test_bucket_programs import PROGRAMS, TOOLS_DIR, needs
 from tests.support import tool_install
-from tests.support.running_cloud import RunningCloud, kill
+from tests.support.load_clock import now_s
+from tests.support.running_cloud import Killer, RunningCloud, kill
 from tests.system.swift import Swift
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
+KILLS = 30
 
 
 def client(cloud: RunningCloud, service: str) -> Any:
@@ -44,6 +52,15 @@ def drain(sqs: Any, url: str, wait_s: int = 2) -> Iterator[dict[str, Any]]:
 def events(sqs: Any, url: str) -> list[tuple[str, str]]:
     records = [record for body in drain(sqs, url) for record in body.get("Records", ())]
     return sorted((record["eventName"], record["s3"]["object"]["key"]) for record in records)
+
+
+def receive_keys(sqs: Any, url: str, expected: set[str]) -> set[str]:
+    """Receive events until each expected key has one or a deadline passes, and return the keys."""
+    keys: set[str] = set()
+    deadline_s = now_s() + 120
+    while not expected <= keys and now_s() < deadline_s:
+        keys |= {key for _, key in events(sqs, url)}
+    return keys
 
 
 @needs("micromamba")
@@ -97,10 +114,79 @@ def test_acknowledged_writes_have_events_on_every_proxy(cloud: RunningCloud) -> 
         statuses[f"k{number}"] = connections[number % 8].put(f"{bucket}/k{number}")
     for swift in connections:
         swift.session.close()
-    assert (set(statuses.values()) <= {201, 503}, statuses["k79"]) == (True, 201)
-    acknowledged = {key for key, status in statuses.items() if status == 201}
-    assert acknowledged <= {key for _, key in events(sqs, url)}
+    assert set(statuses.values()) == {201}
+    assert receive_keys(sqs, url, set(statuses)) == set(statuses)
     sqs.delete_queue(QueueUrl=url)
+
+
+def test_events_match_the_writes_although_daemons_are_killed(tmp_path: Path) -> None:
+    """Each stored version has an event, in the order of its key, and no other event exists."""
+    cloud, acknowledged = RunningCloud(tmp_path / "data"), set()
+    cloud.up("--proxies", "3")
+    try:
+        s3, sqs = client(cloud, "s3"), client(cloud, "sqs")
+        s3.create_bucket(Bucket="killed")
+        s3.put_bucket_versioning(Bucket="killed", VersioningConfiguration={"Status": "Enabled"})
+        url = sqs.create_queue(QueueName="killed")["QueueUrl"]
+        attributes = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
+        rule = {
+            "QueueArn": attributes["QueueArn"],
+            "Events": ["s3:ObjectCreated:*", "s3:ObjectRemoved:*"],
+        }
+        s3.put_bucket_notification_configuration(
+            Bucket="killed", NotificationConfiguration={"QueueConfigurations": [rule]}
+        )
+
+        def write(killer: Killer, seed: int) -> None:
+            rng = random.Random(seed)
+            while len(killer.killed) < KILLS:
+                change, key = (
+                    rng.choice((s3.put_object, s3.delete_object)),
+                    f"k{rng.randrange(200)}",
+                )
+                with contextlib.suppress(BotoCoreError, ClientError):
+                    acknowledged.add(change(Bucket="killed", Key=key)["VersionId"])
+
+        with Killer(cloud, seed=1) as killer, ThreadPoolExecutor(6) as pool:
+            list(pool.map(partial(write, killer), range(6)))
+        assert any(name.startswith("proxy") for name in killer.killed)
+        received: dict[str, dict[str, str]] = defaultdict(dict)  # Sequencers by key and version.
+        deadline_s = now_s() + 300
+        while not is_serving(s3, sqs, url):
+            assert now_s() < deadline_s
+        while True:
+            for record in (
+                record for body in drain(sqs, url) for record in body.get("Records", ())
+            ):
+                subject = record["s3"]["object"]
+                received[subject["key"]].setdefault(subject["versionId"], subject["sequencer"])
+            stored = versions_by_key(s3, "killed")
+            if stored == {key: set(ids) for key, ids in received.items()} or now_s() > deadline_s:
+                break
+        assert stored == {key: set(ids) for key, ids in received.items()}
+        assert acknowledged
+        assert acknowledged <= set().union(*stored.values())
+        for sequencers in received.values():
+            assert list(sequencers.values()) == sorted(set(sequencers.values()))
+    finally:
+        cloud.end()
+
+
+def is_serving(s3: Any, sqs: Any, url: str) -> bool:
+    try:
+        s3.head_bucket(Bucket="killed")
+        sqs.get_queue_attributes(QueueUrl=url)
+    except (BotoCoreError, ClientError):
+        return False
+    return True
+
+
+def versions_by_key(s3: Any, bucket: str) -> dict[str, set[str]]:
+    versions = defaultdict(set)
+    for page in s3.get_paginator("list_object_versions").paginate(Bucket=bucket):
+        for version in (*page.get("Versions", ()), *page.get("DeleteMarkers", ())):
+            versions[version["Key"]].add(version["VersionId"])
+    return versions
 
 
 def test_alarm_posts_to_a_queue(cloud: RunningCloud) -> None:

@@ -58,9 +58,9 @@ TARGETS = {
         workers=2,
     ),
     "sim-features": Target(
-        "Storage simulation: cached reads, compaction, version pages, mutants",
+        "Storage simulation: cached reads, compaction, version pages, changes, mutants",
         """sim/test_version_pages.py sim/test_cached_reads.py sim/test_compaction.py
-        sim/test_seeds.py::test_mutant""",
+        sim/test_changes.py sim/test_seeds.py::test_mutant""",
         workers=2,
     ),
     "sim-queues": Target("Queue simulation: faults and mutants", "sim/test_queues.py", workers=2),
@@ -211,7 +211,7 @@ TARGETS = {
     "clients-s3": Target(
         "S3 and Swift clients, SDKs and reverse proxies",
         """api/test_bucket_events.py api/test_bucket_programs.py api/test_clients.py
-        api/test_reverse_proxies.py api/test_s3_responses.py""",
+        api/test_bucket_access_changes.py api/test_reverse_proxies.py api/test_s3_responses.py""",
     ),
     "clients-openstack": Target(
         "OpenStack clients, Ansible and the commands in the guides",

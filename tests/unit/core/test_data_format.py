@@ -42,7 +42,11 @@ STORED_RECORDS = (
     "core.installation:Secrets",
     "core.rpc.membership:Membership",
     "objectd.state:DeviceState",
+    "store.changes.backlog:Backlog",
+    "store.changes.backlog:Change",
     "store.envelope:Envelope",
+    "store.pending_changes:ChangeList",
+    "store.pending_changes:PendingChange",
     "store.record:AccountRecord",
     "store.record:ContainerRecord",
     "store.record:Extent",
@@ -64,7 +68,7 @@ FINGERPRINTS = {
     3: "f9a29e50aa1bd1f0",
     4: "dd3f948c865c1c97",
     5: "dd3f948c865c1c97",
-    6: "dd3f948c865c1c97",
+    6: "c9df27971c05f785",
 }
 
 

@@ -5,26 +5,32 @@ from __future__ import annotations
 import asyncio
 import json
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
+from apid.operate.event_checks import backlog_findings
 from core.auth.identity import Identity as Verified
 from core.auth.identity_wire import PrincipalName
 from core.observability.request_scope import RequestScope
 from proxy.archive_names import ARCHIVE
-from proxy.archiving_store import ArchivingStore
 from proxy.caller import AccessKey, caller_of
+from proxy.expirer import expire_device
 from proxy.notification import rules
+from proxy.notification.backlog_report import backlog_samples
 from proxy.notification.notifier import Notifier
-from proxy.notification.store import NotifyingStore
-from proxy.s3.app import S3Api
-from proxy.swift.app import SwiftApi
+from proxy.notification.selection import CONSUMER, record_events
+from proxy.s3.expiration import LifecycleWorker
+from proxy.s3.lifecycle import DAY_US
 from queued.engine import queues, subscriptions
 from queued.engine.records import Queue, Subscription, Topic
+from sim.cluster import SimCluster
+from sim.faults import no_faults
+from sim.loop import SimLoop
+from store.changes.backlog import RETRY_MAX_US
 from store.record import Draft
 from store.versions import ATTRIBUTE as VERSIONING
 from store.versions import ENABLED
-from tests.support.encrypted_store import encrypted
 from tests.support.internal_queues import REGION, InternalQueues
 from tests.support.queue_engine import create_queue
 from tests.unit.proxy.harness import Harness, Reply, allow, object_name, policy_document
@@ -36,45 +42,77 @@ QUEUE = f"arn:aws:sqs:{REGION}:{NUMBERS[OWN]}:events"
 TOPIC = f"arn:aws:sns:{REGION}:{NUMBERS[OWN]}:events"
 FOREIGN = f"arn:aws:sqs:{REGION}:{NUMBERS['AUTH_partner']}:events"
 CREATED, REMOVED = "s3:ObjectCreated:*", "s3:ObjectRemoved:*"
+UPDATES = {
+    "PutObjectTagging": rules.TAGGING_PUT,
+    "DeleteObjectTagging": rules.TAGGING_DELETE,
+    "PutObjectAcl": rules.ACL_PUT,
+}
 SKIP = {"x-amz-skip-destination-validation": "true"}
 
 
 class NotifyingHarness(Harness):
-    """A harness whose project has the queue `events`."""
+    """A harness on a simulated cluster, whose project has the queue `events`."""
 
     notifier = None
 
     def rebuild_apis(self) -> None:
         if self.notifier is None:
             self.gate.numbers, self.gate.ids_of = NUMBERS, self._project_ids
-            self.run(self._start_queues())
-        notifying = NotifyingStore(self.memory, self.env, self.notifier)
-        archiving = ArchivingStore(notifying, self.env, before_restore=self.notifier.check_ready)
-        self.store = archiving.copy_store = encrypted(archiving, self.env)
-        self._s3 = S3Api(self.store, self.env, self.gate)
+            self.run(self._start())
+        super().rebuild_apis()
         self._s3.notifier = self.notifier
-        self._swift = SwiftApi(self.store, self.env, self.gate)
 
-    async def _start_queues(self) -> None:
+    async def _start(self) -> None:
+        self.cluster = SimCluster(
+            asyncio.get_running_loop(), 1, no_faults(), proxies=1, repairing=False
+        )
+        self.cluster.start()
+        self.memory = self.cluster.proxies[0].store
+        self.memory._env.wall_us = lambda: self.env.wall_us() + self.elapsed_us
         self.queues = InternalQueues(self.env, self.gate)
         self.project = self.queues.service.project("own")
-        self.notifier = Notifier(self.env, self.memory, self.queues, REGION)
+        self.notifier = Notifier(self.env, self.queues, REGION)
+        record_events(self.memory.changes)
+        self.memory.changes.receivers[CONSUMER] = self.notifier
         await create_queue(self.project, "events")
+
+    @property
+    def dropped(self) -> int:
+        return self.memory.changes.backlogs.dropped
+
+    def retry(self) -> None:
+        """Let the delay after a failed delivery pass."""
+        self.elapsed_us += RETRY_MAX_US
+        self.run(self.memory.changes.recover())
+
+    def set_lifecycle(self, rule: str) -> None:
+        body = f"<LifecycleConfiguration><Rule><Status>Enabled</Status>{rule}</Rule>"
+        reply = self.s3("PUT", "bkt?lifecycle", body=f"{body}</LifecycleConfiguration>".encode())
+        assert reply.status == 200, reply
+
+    def let_days_pass(self, days: int) -> None:
+        now_us = self.env.wall_us() + days * DAY_US
+        self.run(LifecycleWorker(self.env, self.memory).run_pass(now_us))
+        links = self.memory._cluster
+        for target in links.targets:
+            self.run(expire_device(links, self.memory, target, now_us // 1_000_000))
 
     async def _project_ids(self, names: tuple[PrincipalName, ...]):
         ids = {number: (account.removeprefix("AUTH_"),) for account, number in NUMBERS.items()}
         return {name.text: ids[name.account] for name in names if name.account in ids}
 
     async def _send(self, api, request, headers, body: bytes) -> Reply:
-        self.allows_server_errors = self.queues.is_down or self.allows_server_errors
         with RequestScope(request.context, "10.1.2.3"):
-            return await super()._send(api, request, headers, body)
+            reply = await super()._send(api, request, headers, body)
+        await self.memory.changes.flush(60)
+        return reply
 
     def notify(self, *configurations: str, headers=None, who="owner") -> Reply:
         body = f"<NotificationConfiguration>{''.join(configurations)}</NotificationConfiguration>"
         return self.s3("PUT", "bkt?notification", headers, body.encode(), who)
 
     def messages(self, project="own", queue="events") -> list[dict]:
+        self.run(self.memory.changes.flush(60))
         return self.run(self.queues.drain(project, queue))
 
     def events(self) -> list[tuple[str, dict]]:
@@ -85,14 +123,21 @@ class NotifyingHarness(Harness):
 
 @pytest.fixture
 def cloud():
-    with asyncio.Runner() as runner:
-        yield NotifyingHarness(runner)
+    loop = SimLoop()
+    loop._write_to_self = lambda: None  # Handlers leave generators to the garbage collector.
+    asyncio.set_event_loop(loop)
+    try:
+        yield NotifyingHarness(SimpleNamespace(run=loop.run_until_complete))
+        assert not loop.failures
+    finally:
+        loop.shut_down()
+        asyncio.set_event_loop(None)
 
 
 def rule(*events: str, arn=QUEUE, name="", **filters: str) -> str:
     kind = "Topic" if ":sns:" in arn else "Queue"
     markup = f"<Id>{name}</Id><{kind}>{arn}</{kind}>"
-    markup += "".join(f"<Event>{event}</Event>" for event in events or (CREATED, REMOVED))
+    markup += "".join(f"<Event>{event}</Event>" for event in events or rules.EVENT_TYPES)
     entries = "".join(
         f"<FilterRule><Name>{side}</Name><Value>{value}</Value></FilterRule>"
         for side, value in filters.items()
@@ -106,6 +151,8 @@ def expected_event(name: str, *, versioned: bool) -> str | None:
     row = MUTATIONS[name]
     if row.actions.startswith("DeleteObject") and "Tagging" not in row.actions:
         return rules.MARKER_CREATED if versioned and not row.purges else rules.DELETE
+    if row.route in UPDATES:
+        return UPDATES[row.route]
     if "form" in name:
         return rules.POST
     if row.route in {"CopyObject", "POST object"} or name.startswith(("swift copy", "swift rest")):
@@ -133,24 +180,59 @@ def test_every_write_has_an_event(cloud, name, versioned):
 
 
 @pytest.mark.parametrize(
-    ("name", "versioned"),
-    [
-        (name, versioned)
-        for name in OBJECT_ROWS
-        for versioned in (False, True)
-        if expected_event(name, versioned=False)
-        and (not versioned or "delete" in name)
-        and name != "swift delete as a segment"  # The retry finds no manifest.
-    ],
+    "name", [name for name in OBJECT_ROWS if expected_event(name, versioned=False)]
 )
-def test_write_fails_without_its_event_and_the_retry_sends_it(cloud, name, versioned):
-    state = prepare(cloud, {VERSIONING: ENABLED} if versioned else {})
+def test_write_succeeds_while_the_queue_service_is_down(cloud, name):
+    state = prepare(cloud)
     cloud.notify(rule(), headers=SKIP)
     cloud.queues.is_down = True
-    assert MUTATIONS[name].send(state) == 503
+    assert MUTATIONS[name].send(state) < 300
+    assert cloud.events() == []
     cloud.queues.is_down = False
-    assert MUTATIONS[name].send(state) in {200, 201, 202, 204, 404}
-    assert [name for name, _ in cloud.events()] == [expected_event(name, versioned=versioned)]
+    cloud.retry()
+    assert [name for name, _ in cloud.events()] == [expected_event(name, versioned=False)]
+
+
+def test_request_that_changes_nothing_has_no_event(cloud):
+    cloud.s3("PUT", "bkt/k")
+    cloud.notify(rule(), headers=SKIP)
+    assert cloud.s3("PUT", "bkt/k", {"if-none-match": "*"}).status == 412
+    assert cloud.s3("DELETE", "bkt/missing").status == 204
+    assert cloud.s3("PUT", "bkt/k?acl", {"x-amz-acl": "private"}).status == 200
+    assert cloud.events() == []
+
+
+@pytest.mark.parametrize("versioned", [False, True])
+def test_expiry_has_its_own_events(cloud, versioned):
+    cloud.configure({VERSIONING: ENABLED} if versioned else {})
+    expiration = "<Expiration><Days>1</Days></Expiration>"
+    expiration += "<NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays>"
+    expiration += "</NoncurrentVersionExpiration>"
+    cloud.set_lifecycle(f"<Filter><Prefix>old</Prefix></Filter>{expiration}")
+    version = cloud.s3("PUT", "bkt/old").headers.get("x-amz-version-id")
+    cloud.swift("PUT", "bkt/timed", {"x-delete-after": "60"})
+    cloud.notify(rule(), headers=SKIP)
+    cloud.let_days_pass(3)
+    events = [(name, subject["key"], subject.get("versionId")) for name, subject in cloud.events()]
+    first = rules.EXPIRY_MARKER_CREATED if versioned else rules.EXPIRED
+    assert [name for name, key, _ in events if key == "timed"] == [first]
+    assert next(name for name, key, _ in events if key == "old") == first
+    assert (rules.EXPIRED, "old", version) in events
+
+
+def test_transition_names_its_storage_class(cloud):
+    transition = "<Transition><Days>1</Days><StorageClass>GLACIER_IR</StorageClass></Transition>"
+    cloud.set_lifecycle(
+        f"<Filter><ObjectSizeGreaterThan>1</ObjectSizeGreaterThan></Filter>{transition}"
+    )
+    cloud.s3("PUT", "bkt/k", body=b"data")
+    cloud.notify(rule(), headers=SKIP)
+    cloud.let_days_pass(3)
+    ((record,),) = [message["Records"] for message in cloud.messages()]
+    assert (record["eventName"], record["eventVersion"]) == (rules.TRANSITION, "2.3")
+    assert record["userIdentity"] == {"principalId": "s3.amazonaws.com"}
+    data = record["lifecycleEventData"]["transitionEventData"]
+    assert data == {"destinationStorageClass": "GLACIER_IR"}
 
 
 def test_event_record(cloud):
@@ -199,8 +281,9 @@ def test_manifest_and_link_have_plain_entity_tags(cloud):
 
 def test_sequencer_orders_the_changes_of_a_key(cloud):
     cloud.notify(rule(), headers=SKIP)
-    cloud.elapsed_us = 60_000_000  # The clock of the node that deletes is behind.
+    cloud.elapsed_us = 60_000_000
     for method in ("PUT", "PUT", "DELETE", "PUT", "DELETE"):
+        cloud.elapsed_us -= 10_000_000  # Each node's clock is behind that of the previous one.
         cloud.s3(method, "bkt/k")
     sequencers = [subject["sequencer"] for _, subject in cloud.events()]
     assert sorted(set(sequencers)) == sequencers
@@ -214,19 +297,6 @@ def test_deletion_that_restores_an_archived_version_is_a_copy(cloud):
     for method in ("PUT", "PUT", "DELETE", "DELETE"):
         cloud.swift(method, "bkt/k")
     assert [name for name, _ in cloud.events()] == [rules.PUT, rules.PUT, rules.COPY, rules.DELETE]
-
-
-@pytest.mark.parametrize("failure", ["down", "messages", "message_bytes"])
-def test_failing_deletions_do_not_consume_the_archived_versions(cloud, failure):
-    cloud.s3("PUT", "old")
-    cloud.configure({ARCHIVE: "stack/old"})
-    for body in (b"1", b"2", b"3"):
-        cloud.s3("PUT", "bkt/k", body=body)
-    cloud.notify(rule(), headers=SKIP)
-    cloud.allows_server_errors, cloud.queues.is_down = True, failure == "down"
-    cloud.run(cloud.project.run(lambda t: t.put(t.state.quotas, failure, 0)))
-    assert [cloud.swift("DELETE", "bkt/k").status for _ in range(3)] == [503] * 3
-    assert cloud.s3("GET", "bkt/k").body == b"3"
 
 
 def test_rule_applies_to_an_upload_in_progress(cloud):
@@ -274,9 +344,9 @@ def test_filters_select_the_rule(cloud):
         (rule(arn=f"{QUEUE}-missing"), 400, "Unable to validate"),
         (rule(arn=TOPIC), 400, "Unable to validate"),
         (rule(arn=QUEUE.replace(NUMBERS[OWN], "0" * 12)), 400, "Unable to validate"),
-        ("".join(rule(prefix=f"{number}/") for number in range(101)), 400, "at most 100"),
+        ("".join(rule(CREATED, prefix=f"{number}/") for number in range(101)), 400, "at most 100"),
         ("<QueueConfiguration/>", 400, "MalformedXML"),
-        (rule("s3:ObjectTagging:*"), 501, "s3:ObjectTagging:*"),
+        (rule("s3:ObjectRestore:*"), 501, "s3:ObjectRestore:*"),
         ("<CloudFunctionConfiguration/>", 501, "Lambda"),
         ("<EventBridgeConfiguration/>", 501, "EventBridge"),
     ],
@@ -291,7 +361,7 @@ def test_invalid_configuration_is_rejected(cloud, configuration, status, text):
 
 def test_configuration_needs_the_shared_format(cloud):
     cloud.allows_server_errors, cloud.notifier.is_active = True, lambda: False
-    assert b"shared format 5" in cloud.notify(rule()).body
+    assert b"shared format 6" in cloud.notify(rule()).body
     assert cloud.notify().status == 200
 
 
@@ -322,7 +392,7 @@ def test_foreign_queue_or_iam_user_needs_a_grant(cloud, arn, project_id, who):
     assert len(cloud.messages(project_id)) == 2
     replace_queue(cloud, project_id)  # Each event is authorized again.
     assert cloud.s3("PUT", "bkt/k").status == 200
-    assert (cloud.messages(project_id), cloud.notifier.dropped) == ([], 1)
+    assert (cloud.messages(project_id), cloud.dropped) == ([], 1)
 
 
 def test_missing_or_denying_destination_does_not_block_writes(cloud):
@@ -331,15 +401,27 @@ def test_missing_or_denying_destination_does_not_block_writes(cloud):
     cloud.notify(rule())
     replace_queue(cloud, "own", attributes=grant(QUEUE, effect="Deny"))
     assert cloud.s3("PUT", "bkt/k").status == 200
-    assert (cloud.messages(), cloud.notifier.dropped) == ([], 2)
+    assert (cloud.messages(), cloud.dropped) == ([], 2)
 
 
-def test_full_destination_fails_the_write(cloud):
+def test_full_destination_receives_events_as_it_gets_room(cloud):
+    cloud.configure({VERSIONING: ENABLED})
     cloud.notify(rule())
     cloud.run(cloud.project.run(lambda t: t.put(t.state.quotas, "messages", 1)))
-    cloud.allows_server_errors = True
-    reply = cloud.s3("PUT", "bkt/k")
-    assert (reply.status, b"Quota exceeded" in reply.body) == (503, True)
+    assert [cloud.s3("PUT", f"bkt/{key}").status for key in "abc"] == [200] * 3
+    assert cloud.s3("GET", "bkt?versions").elements("Key") == ["a", "b", "c"]
+    (status,) = cloud.run(cloud.memory.changes.backlogs.statuses())
+    assert (status.count, "Quota exceeded" in status.error) == (3, True)
+    (finding,) = backlog_findings([status], status.oldest_us)
+    assert finding.text.startswith(f"3 of bucket 'bkt' ({OWN}) have not reached {QUEUE}")
+    waiting, delay = backlog_samples([status], status.oldest_us + 7_000_000)
+    assert (waiting.value, delay.value) == (3, 7)
+    cloud.run(cloud.project.run(lambda t: t.put(t.state.quotas, "messages", 2)))
+    cloud.retry()
+    assert cloud.messages()[1]["Records"][0]["s3"]["object"]["key"] == "a"
+    cloud.run(cloud.project.run(lambda t: t.put(t.state.quotas, "messages", 100)))
+    cloud.retry()
+    assert [subject["key"] for _, subject in cloud.events()] == ["b", "c"]
 
 
 def test_topic_forwards_events(cloud):

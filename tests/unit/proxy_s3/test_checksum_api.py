@@ -150,7 +150,7 @@ def test_multipart_checksums_are_composite_or_full_object(s3, bucket, name, kind
     head = s3.head_object(**upload.where, ChecksumMode="ENABLED")
     assert (head[tag], head["ChecksumType"]) == (want, kind)
     part = s3.head_object(**upload.where, ChecksumMode="ENABLED", PartNumber=2)
-    part_checksum = (digest(name, tail), kind) if kind == "COMPOSITE" else (None, None)
+    part_checksum = (digest(name, tail), kind) if kind == "COMPOSITE" else (None, kind)
     assert (part.get(tag), part.get("ChecksumType")) == part_checksum
     attributes = s3.get_object_attributes(
         **upload.where, ObjectAttributes=["Checksum", "ObjectParts"], MaxParts=1

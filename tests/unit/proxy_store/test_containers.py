@@ -34,7 +34,7 @@ def test_acknowledged_put_survives_a_racing_container_delete(size: int) -> None:
             await other.get_container(A, C)  # Cache the container in the second proxy.
             await asyncio.sleep(seed % 7 * 0.0004)
             delete = asyncio.ensure_future(result_or_error(cloud.store.delete_container(A, C)))
-            await asyncio.sleep(seed * 0.0002)
+            await asyncio.sleep(seed * 0.0004)
             put = await result_or_error(cloud.put("o", bytes(size), store=other))
             deleted = await delete
             if isinstance(put, NotFound):
