@@ -5,7 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from blockd.agent.wire import OpenCall
-from core.errors import Refused
+from core.errors import Conflict, Refused
+from volume.contract import VolumeInfo
 
 NAME_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-")
 NAME_MAX = 64
@@ -30,3 +31,10 @@ def check_name(name: str) -> None:
     """Raise Refused unless the export name is safe as a socket file name."""
     if not 0 < len(name) <= NAME_MAX or not NAME_CHARACTERS.issuperset(name):
         raise Refused("BadName", "an export name must consist of 1 to 64 letters, digits, - and _")
+
+
+def attached_elsewhere_error(info: VolumeInfo) -> Conflict:
+    """Return the error for a volume that has since been attached elsewhere."""
+    if not info.owner:
+        return Conflict("AttachedElsewhere", "the volume's attachment has ended")
+    return Conflict("AttachedElsewhere", f"the volume has since been attached by {info.owner}")

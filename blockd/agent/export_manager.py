@@ -21,7 +21,14 @@ from pathlib import Path
 
 import msgspec
 
-from blockd.agent.export_calls import check_name, disk_key_of, is_same_export, is_view
+from blockd.agent.export_calls import (
+    attached_elsewhere_error,
+    check_name,
+    disk_key_of,
+    is_same_export,
+    is_view,
+)
+from blockd.agent.export_locks import ExportLocks
 from blockd.agent.exports_file import ExportsFile, read_exports_file
 from blockd.agent.read_only import ReadOnly
 from blockd.agent.relay import Relay
@@ -33,7 +40,7 @@ from blockd.nbd.server import NbdServer
 from core.checksummed_json import with_sum
 from core.errors import Conflict, Corrupt, NotFound, RingstackError, Unavailable
 from core.real import write_durably
-from volume.contract import Disk, Overtaken, VolumeInfo, Volumes
+from volume.contract import Disk, Overtaken, Volumes
 
 log = logging.getLogger("ringstack.block")
 
@@ -101,7 +108,7 @@ class ExportManager:
         self._restoring: set[asyncio.Task[None]] = set()
         self._disks: dict[tuple[str, str, int], _SharedDisk] = {}
         self._holds: dict[frozenset[str], _Hold] = {}
-        self._lock = asyncio.Lock()  # Serialises opening and closing of exports.
+        self._locks = ExportLocks(lambda: self._open_calls)
         self.address = "127.0.0.1"
         self.port = 0
 
@@ -116,7 +123,7 @@ class ExportManager:
             Unavailable: The volume cannot be attached now.
         """
         check_name(call.name)
-        async with self._lock:
+        async with self._locks.export(call.name, call.volume_id):
             if not is_view(call):
                 await self._close_lost(call.volume_id)
             if call.name in self._relay_calls:
@@ -158,7 +165,7 @@ class ExportManager:
         Their writes are flushed when the disk is released. Writes that cannot be flushed are
         discarded with the attachment, because they were never acknowledged as durable.
         """
-        async with self._lock:
+        async with self._locks.export(name):
             relay = self._relays.get(name)
             if self._server.client_count(name) or (relay is not None and relay.has_clients):
                 self._server.fence_marks.add(name)  # A guest loses a disk that it still uses.
@@ -166,10 +173,11 @@ class ExportManager:
                 await self._close_relay(name)
             else:
                 await self._close_export(name)
+            self._server.delete_sockets_except([*self._open_calls, *self._relay_calls])
 
     async def close_unused(self, name: str) -> None:
         """Stop an export if its volume is attached elsewhere, or a relay if it has no clients."""
-        async with self._lock:
+        async with self._locks.export(name):
             if call := self._open_calls.get(name):
                 await self._close_lost(call.volume_id)
             elif name not in self._relays or not self._relays[name].has_clients:
@@ -203,7 +211,7 @@ class ExportManager:
             Conflict: The name belongs to an export of this node.
         """
         check_name(call.name)
-        async with self._lock:
+        async with self._locks.export(call.name):
             if export_call := self._open_calls.get(call.name):
                 await self._close_lost(export_call.volume_id)
             if call.name in self._open_calls:
@@ -345,7 +353,7 @@ class ExportManager:
     async def _restore(self, call: OpenCall) -> None:
         attempt = 0
         while call.name in self._open_calls:
-            async with self._lock:
+            async with self._locks.export(call.name):
                 if call.name not in self._open_calls or self._server.export(call.name) is not None:
                     return
                 try:
@@ -381,14 +389,16 @@ class ExportManager:
 
     async def drop_lost(self) -> None:
         """Stop exporting volumes that are attached elsewhere and so reject all writes."""
-        for volume_id in [
-            disk_key[0] for disk_key in self._disks if disk_key == (disk_key[0], "", 0)
-        ]:
-            try:
-                async with self._lock:
+        volume_ids = [key[0] for key in self._disks if key == (key[0], "", 0)]
+        await asyncio.gather(*map(self._check_owner, volume_ids))
+
+    async def _check_owner(self, volume_id: str) -> None:
+        try:
+            if not (lock := self._locks.volume(volume_id)).locked():  # The next pass checks it.
+                async with lock:
                     await self._close_lost(volume_id)
-            except (RingstackError, OSError) as error:
-                log.info("could not check volume %s: %s", volume_id, error)
+        except (RingstackError, OSError) as error:
+            log.info("could not check volume %s: %s", volume_id, error)
 
     async def _close_lost(self, volume_id: str) -> None:
         """Close a volume's exports if the volume was deleted or attached elsewhere.
@@ -578,13 +588,6 @@ class ExportManager:
         )
         write_durably(self._path, with_sum(msgspec.json.encode(exports_file)))
         self._open_calls, self._relay_calls, self._owners = calls, relays, owners
-
-
-def attached_elsewhere_error(info: VolumeInfo) -> Conflict:
-    """Return the error for a volume that has since been attached elsewhere."""
-    if not info.owner:
-        return Conflict("AttachedElsewhere", "the volume's attachment has ended")
-    return Conflict("AttachedElsewhere", f"the volume has since been attached by {info.owner}")
 
 
 def is_unwritable(shared: _SharedDisk) -> bool:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from blockd.agent.export_manager import ExportManager
 from blockd.agent.rpc import RpcServer
+from blockd.nbd import sockets
 from blockd.nbd.server import NbdServer, Tls, tls_settings
 from core.installation import Installation, bind_address, reachable_host
 from core.observability.metric_catalog import BLOCK_EXPORTS
@@ -44,6 +45,7 @@ async def serve(data: Path) -> None:
         library = volumes_on(env, ClusterStore(cluster), installation.volume_keys)
         return library.for_service(BLOCK_STORAGE)
 
+    sockets.create_root(installation.volume_sockets)
     server = NbdServer(installation.volume_sockets)
     manager = ExportManager(
         volumes,

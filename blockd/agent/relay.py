@@ -14,12 +14,10 @@ import asyncio
 import logging
 from pathlib import Path
 
-from blockd.nbd import wire
+from blockd.nbd import sockets, wire
 from blockd.nbd.negotiation import Negotiation
 from blockd.nbd.psk import PskClient
 from core.errors import Corrupt
-from core.real import chown_to_owner, make_directory
-from core.rpc.link import remove_socket, short_path
 
 log = logging.getLogger("ringstack.block")
 
@@ -47,21 +45,17 @@ class Relay:
         return bool(self._connections)
 
     async def listen(self) -> None:
-        """Accept clients on the socket, which only its owner may open."""
-        make_directory(self._path.parent)
-        remove_socket(self._path)
-        with short_path(str(self._path)) as short:
+        """Accept clients on the socket."""
+        with sockets.binding(self._path) as short:
             self._server = await asyncio.start_unix_server(
                 self._relay_connection, short, limit=BUFFER_BYTES
             )
-        self._path.chmod(0o600)
-        chown_to_owner(self._path)
 
     async def close(self) -> None:
         """Stop listening and disconnect all clients."""
         if self._server is not None:
             self._server.close()
-            remove_socket(self._path)
+            sockets.unbind(self._path)
         for task in self._connections:
             task.cancel()
         await asyncio.gather(*self._connections, return_exceptions=True)

@@ -1,7 +1,6 @@
 """NBD server that accepts clients and runs the handshake.
 
-Each export has its own Unix socket, in a directory that only the cloud's system user can enter. A
-socket grants access to its export only.
+Each export has its own Unix socket (see `sockets`), which grants access to that export only.
 
 Network connections require TLS. The certificate of a cluster node grants access to every export,
 and an export's pre-shared key grants access to that export.
@@ -14,10 +13,11 @@ import contextlib
 import hashlib
 import logging
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple, cast
 
+from blockd.nbd import sockets
 from blockd.nbd.export import Export
 from blockd.nbd.fence_marks import FenceMarks
 from blockd.nbd.negotiation import ExportOffer, NegotiatedOptions, Negotiation
@@ -26,8 +26,6 @@ from blockd.nbd.transmission import Transmission
 from blockd.nbd.wire import Transmission as Flags
 from core.errors import Corrupt
 from core.http.admission import Admission, origin_of
-from core.real import chown_to_owner, make_directory
-from core.rpc.link import remove_socket, short_path
 from core.rpc.mtls import Trust, peer_name
 
 log = logging.getLogger("ringstack.nbd")
@@ -114,16 +112,16 @@ class NbdServer:
         self._exports[export.name] = export
         self._sessions.setdefault(export.name, set())
         path = self.socket(export.name)
-        make_directory(self._directory)
-        remove_socket(path)
         loop = asyncio.get_running_loop()
-        with short_path(str(path)) as short:
+        with sockets.binding(path) as short:
             self._listeners[export.name] = await loop.create_unix_server(
                 lambda: Handshake(self, only=export.name), short
             )
-        path.chmod(0o600)
-        chown_to_owner(path)
         return path
+
+    def delete_sockets_except(self, names: Iterable[str]) -> None:
+        """Delete the sockets of all other exports, and the permissions of their guests."""
+        sockets.delete_unused(self._directory, map(self.socket, names))
 
     async def remove(self, name: str) -> None:
         """Stop serving an export, disconnect its clients and wait for their requests."""
@@ -131,7 +129,7 @@ class NbdServer:
         listener = self._listeners.pop(name, None)
         if listener is not None:
             listener.close()
-            remove_socket(self.socket(name))
+            sockets.unbind(self.socket(name))
         sessions = self._sessions.get(name, set())
         if sessions:
             disconnected = self._all_disconnected[name] = asyncio.Event()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from blockd.agent.rpc import DaemonExports, RpcServer
 from blockd.agent.spool import Spool
 from blockd.agent.wire import OpenCall, RelayCall
 from blockd.contract import Limits
+from blockd.nbd import sockets
 from blockd.nbd.server import NbdServer, tls_settings
 from blockd.nbd.wire import Command, Error
 from core.errors import Conflict, Corrupt, NotFound, Refused, RingstackError, Unavailable
@@ -641,5 +643,45 @@ def test_spool_from_newer_release_is_preserved(tmp_path: Path) -> None:
             await restarted.host.open(OpenCall("a", "v"))
         assert restarted.host.rows() == ()
         assert file.read_bytes() == newer
+
+    on_node(tmp_path, work)
+
+
+def test_stalled_volume_delays_no_other(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def work(node: Node) -> None:
+        describe, is_stalled, resumed = node.volumes.describe, asyncio.Event(), asyncio.Event()
+
+        async def stalling(volume_id: str) -> object:
+            if volume_id == "v":
+                is_stalled.set()
+                await resumed.wait()
+            return await describe(volume_id)
+
+        monkeypatch.setattr(node.volumes, "describe", stalling)
+        stalled = asyncio.gather(*(node.host.open(OpenCall(name, "v")) for name in "ab"))
+        await is_stalled.wait()
+        await node.host.open(OpenCall("c", "w"))
+        await node.host.drop_lost()
+        await node.host.close("c")
+        resumed.set()
+        await stalled
+        assert node.server.names == ["a", "b"]
+
+    on_node(tmp_path, work)
+
+
+def test_permission_of_a_guest_lasts_until_its_export_is_closed(tmp_path: Path) -> None:
+    async def work(node: Node) -> None:
+        await node.host.open(OpenCall("a", "v"))
+        address = node.server.socket("a")
+        directory = address.resolve().parent
+        assert directory.stat().st_mode & 0o777 == 0o700
+        sockets.admit_group(address, os.getegid())
+        await node.host.stop()
+        restarted = Node(tmp_path, node.volumes)
+        await restarted.host.restore()
+        assert address.resolve().parent.stat().st_mode & 0o777 == 0o710
+        await restarted.host.close("a")
+        assert list(address.parent.iterdir()) == []
 
     on_node(tmp_path, work)

@@ -421,10 +421,11 @@ def test_export_sockets_belong_to_cloud_owner_when_run_as_root(tmp_path: Path) -
     os.chown(tmp_path, 65534, 65534)
 
     async def work(site: Site) -> None:
-        stats = [path.stat() for path in (site.path.parent, site.path)]
+        stats = [path.stat() for path in (site.path.parent, site.path.resolve().parent, site.path)]
         assert [(stat.st_uid, stat.st_mode & 0o777) for stat in stats] == [
-            (65534, 0o700),
-            (65534, 0o600),
+            (65534, 0o711),
+            (65534, 0o700),  # This directory protects the socket.
+            (65534, 0o666),
         ]
 
     on_site(tmp_path / "nbd", work)
