@@ -208,6 +208,13 @@ class HostReport(msgspec.Struct, frozen=True):
     busy: tuple[str, ...] = ()
 
 
+class HostProblems(msgspec.Struct, frozen=True):
+    """The IDs of the servers of a host that need an operator."""
+
+    hung: list[str] = []  # QEMU does not respond.
+    run_as_root: list[str] = []  # An earlier release has started QEMU.
+
+
 class Migrator(Protocol):
     """Contract for the live migration of guests. Errors are those of `Hypervisor`."""
 
@@ -275,6 +282,10 @@ class Hypervisor(Protocol):
 
     async def observe(self) -> dict[str, Observed]:
         """Return the observed state of this cloud's guests on the host, by server ID."""
+        ...
+
+    def problems(self) -> HostProblems:
+        """Return the problems that the last call of `observe` found."""
         ...
 
     async def define(self, domain: Domain) -> None:
@@ -388,10 +399,11 @@ class Hypervisor(Protocol):
         ...
 
     async def statistics(self) -> dict[str, dict[str, Any]]:
-        """Return the counters of all guests by server ID, collected in one query.
+        """Return the counters of all guests by server ID.
 
         The format is that of libvirt's `virConnectGetAllDomainStats`.
 
-        The call does not wait for a busy guest, so some of its counters may be missing.
+        The call does not wait for a busy guest, so some of its counters may be missing. A hung
+        guest is omitted.
         """
         ...

@@ -23,7 +23,7 @@ def check_stopped(installation: Installation) -> None:
     The processes are found by their arguments, because the PID files may have been deleted.
     """
     data = bytes(installation.data)
-    guest_paths = (data + b"/compute/m/", data + b".agents/compute/m/")
+    guest_paths = (data + b"/run/nbd/", data + b".agents/run/nbd/")
     for process in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):
             command = (process / "cmdline").read_bytes()

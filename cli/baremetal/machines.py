@@ -25,12 +25,13 @@ import msgspec
 from cli.baremetal import emulators
 from computed.agent import libvirt_loader
 from computed.agent.acceleration import detect_accelerator
-from computed.agent.domain_xml import OVMF
+from computed.agent.domain_xml import OVMF, contained, is_contained
 from computed.agent.libvirtd import Libvirtd
 from core.errors import Unavailable
 from core.real import write_durably
 
 REDFISH, IPMI = "redfish", "ipmi"
+CONTROLLERS = "controllers"
 # The disk's device name and bus, and the network card's model.
 HARDWARE = {"virtio": ("vda", "virtio", "virtio"), "sata": ("sda", "sata", "e1000e")}
 PROCESSORS = {
@@ -85,7 +86,7 @@ class Lab:
         self.directory = directory
         self._record = directory / "machines.json"
         self._libvirtd = Libvirtd(directory, namespace)
-        self.emulators = emulators.Emulators(directory / "controllers", self._libvirtd.uri)
+        self.emulators = emulators.Emulators(directory / CONTROLLERS, self._libvirtd.uri)
 
     def machines(self) -> list[Machine]:
         """Return the machines, in the order of their creation."""
@@ -122,6 +123,8 @@ class Lab:
         The power state of a machine does not change.
         """
         machines = self.machines()
+        (self.directory / CONTROLLERS).mkdir(exist_ok=True)
+        (self.directory / CONTROLLERS).chmod(0o700)  # The machines can enter the lab's directory.
         asyncio.run(self._libvirtd.start(machines[0].uuid))
         accelerator = asyncio.run(detect_accelerator())
         with self._connect() as connection:
@@ -129,15 +132,23 @@ class Lab:
             if "default" not in connection.listStoragePools():
                 media = self.directory / "media"
                 media.mkdir(exist_ok=True)
+                media.chmod(0o711)
                 target = f"<target><path>{escape(str(media))}</path></target>"
                 connection.storagePoolCreateXML(
                     f"<pool type='dir'><name>default</name>{target}</pool>"
                 )
             # A definition holds the boot device, so only a new network replaces it.
-            domains = {domain.name(): domain.XMLDesc() for domain in connection.listAllDomains()}
+            inactive = libvirt_loader.load().VIR_DOMAIN_XML_INACTIVE
+            domains = {
+                domain.name(): domain.XMLDesc(inactive) for domain in connection.listAllDomains()
+            }
             for machine in machines:
-                if bridge not in domains.get(machine.name, ""):
-                    connection.defineXML(self._domain_xml(machine, accelerator, bridge))
+                xml = domains.get(machine.name, "")
+                if bridge not in xml:
+                    xml = self._domain_xml(machine, accelerator, bridge)
+                if not is_contained(xml):
+                    self.disk(machine).chmod(0o600)
+                    connection.defineXML(contained(xml))
         for machine in machines:
             is_redfish = machine.model.driver == REDFISH
             start = self.emulators.start_redfish if is_redfish else self.emulators.start_ipmi

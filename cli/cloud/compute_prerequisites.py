@@ -54,7 +54,7 @@ DATA_BYTES_MAX = 107 - len("/compute/sock/libvirt-admin-sock")
 NOVNC = Path("/usr/local/share/ringstack/novnc")
 PROGRESS_S = 5.0
 URL = re.compile(r"[a-z+]+://\S*")  # The address of a private mirror may hold a password.
-ACCOUNT = "libvirt-qemu"  # libvirt looks up this account even when it does not use it.
+ACCOUNT = "libvirt-qemu"  # libvirt probes QEMU's capabilities under this account.
 
 
 def missing_packages() -> list[str]:

@@ -86,6 +86,10 @@ def check_installation(installation: Installation) -> Iterator[Finding]:
         yield from asyncio.run(check_high_availability(env, installation))
         if is_serving(rows, "apid"):
             yield from check_floating_ips(installation)
+    if "compute-api" not in disabled_services(config.without):
+        from cli.cloud.guest_checks import check_guests
+
+        yield from asyncio.run(check_guests(env, installation))
     yield from check_haproxy(config.without)
     if config.network.bridges:
         yield from check_ipxe(config.without)

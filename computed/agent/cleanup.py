@@ -65,11 +65,13 @@ async def _stop_guest(hypervisor: Hypervisor, guest: tuple[str, str], *, gracefu
     server_id, power = guest
     try:
         if graceful and power == RUNNING:
-            await hypervisor.shutdown(server_id)
+            # A hung guest must not delay the requests to the others.
+            async with asyncio.timeout(SHUTDOWN_RETRY_S):
+                await hypervisor.shutdown(server_id)
         else:  # A paused guest cannot react to a shutdown request.
             await hypervisor.stop(server_id)
-    except RingstackError as error:
-        log.info("server %s: %s", server_id, error.message)
+    except (RingstackError, TimeoutError) as error:
+        log.info("server %s: %s", server_id, str(error) or "timed out")
 
 
 async def _power_states(hypervisor: Hypervisor) -> dict[str, str]:

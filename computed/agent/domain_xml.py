@@ -16,6 +16,7 @@ from lxml import etree
 
 from computed.contract import Disk, Domain, Interface
 from core.errors import Corrupt
+from core.runtime.private_users import GUEST_USERS, private_user
 
 ALIAS_PREFIX = "ua-"
 RECONNECT_S = 60  # Seconds that disk requests wait for a restarting block daemon.
@@ -65,16 +66,21 @@ class Devices(NamedTuple):
     interfaces: tuple[str, ...]  # Port IDs.
 
 
-def console_socket(directory: str, server_id: str) -> str:
-    """Return the path of a guest's VNC socket.
+def guest_user(server_id: str) -> int:
+    """Return the user ID and group ID of a server's QEMU process."""
+    return private_user(GUEST_USERS, server_id)
 
-    The name uses only a prefix of the server ID, because Unix socket paths have at most 107 bytes.
-    """
+
+def console_socket(directory: str, server_id: str) -> str:
+    """Return the path of the VNC socket of a guest that an earlier release has started."""
     return f"{directory}/{server_id[:SOCKET_NAME_CHARS]}.vnc"
 
 
 def serial_socket(directory: str, server_id: str) -> str:
-    """Return the path of a guest's serial console socket."""
+    """Return the path of a guest's serial console socket.
+
+    The name uses only a prefix of the server ID, because Unix socket paths have at most 107 bytes.
+    """
     return f"{directory}/{server_id[:SOCKET_NAME_CHARS]}.tty"
 
 
@@ -122,7 +128,38 @@ def domain_xml(domain: Domain, host_settings: HostSettings) -> str:
     _add_devices(etree.SubElement(root, "devices"), domain, host_settings)
     if host_settings.is_clustered and host_settings.virt_type == "qemu":
         root.append(_unaligned_memory(domain))
+    return contained(serialize_xml(root))
+
+
+def contained(xml: str) -> str:
+    """Return domain XML with which QEMU runs as the guest's own user.
+
+    libvirt gives that user the guest's files, and a directory for the VNC socket.
+    """
+    root = parse_xml(xml)
+    for element in root.findall("seclabel"):
+        root.remove(element)
+    label = etree.SubElement(root, "seclabel", type="static", model="dac", relabel="yes")
+    _add_text(label, "label", _label_of(root))
+    for element in root.xpath("devices/graphics | devices/graphics/listen"):
+        element.attrib.pop("socket", None)
     return serialize_xml(root)
+
+
+def is_contained(xml: str) -> bool:
+    """Return True if a domain's QEMU runs as the guest's own user."""
+    root = parse_xml(xml)
+    return bool(root.findtext("seclabel[@model='dac']/label") == _label_of(root))
+
+
+def _label_of(root: etree._Element) -> str:
+    user = guest_user(root.findtext("uuid", ""))
+    return f"+{user}:+{user}"
+
+
+def disk_sockets(xml: str) -> list[str]:
+    """Return the paths of the Unix sockets of a domain's disks."""
+    return [str(path) for path in parse_xml(xml).xpath("devices/disk/source/host/@socket")]
 
 
 def _unaligned_memory(domain: Domain) -> etree._Element:
@@ -202,8 +239,7 @@ def _add_devices(devices: etree._Element, domain: Domain, host_settings: HostSet
         etree.SubElement(channel, "target", type="virtio", name=GUEST_AGENT_CHANNEL)
     etree.SubElement(etree.SubElement(devices, "video"), "model", type="vga")
     graphics = etree.SubElement(devices, "graphics", type="vnc")
-    path = console_socket(host_settings.directory, domain.server_id)
-    etree.SubElement(graphics, "listen", type="socket", socket=path)
+    etree.SubElement(graphics, "listen", type="socket")
     etree.SubElement(devices, "input", type="tablet", bus="usb")
     random = etree.SubElement(devices, "rng", model="virtio")
     _add_text(random, "backend", "/dev/urandom", model="random")
@@ -384,7 +420,7 @@ def with_current_paths(xml: str, disks: Iterable[Disk], files: Iterable[str]) ->
             element.replace(old_source, source)
             changed = True
     paths = {file_path.rpartition("/")[2]: file_path for file_path in files}
-    for element in root.iter("source", "log", "graphics", "listen"):
+    for element in root.iter("source", "log"):
         for name, value in element.items():
             path = paths.get(str(value).rpartition("/")[2], value)
             if path != value:

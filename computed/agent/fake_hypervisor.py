@@ -27,6 +27,7 @@ from computed.contract import (
     Capacity,
     Disk,
     Domain,
+    HostProblems,
     Interface,
     Observed,
 )
@@ -152,6 +153,9 @@ class FakeHypervisor:
             )
             for server_id, guest in self.machines.items()
         }
+
+    def problems(self) -> HostProblems:
+        return HostProblems()
 
     async def define(self, domain: Domain) -> None:
         """Create or update a guest's definition."""

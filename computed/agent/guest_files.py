@@ -8,9 +8,11 @@ import socket
 from collections.abc import Iterable
 from pathlib import Path
 
+from blockd.nbd.sockets import admit_group
 from computed.agent.domain_xml import (
     config_drive_path,
     console_socket,
+    guest_user,
     serial_log,
     serial_socket,
     variables_path,
@@ -22,6 +24,12 @@ def guest_file_paths(directory: str, server_id: str) -> list[str]:
     """Return the paths of a guest's files on the host, with the serial log first."""
     path_builders = serial_log, config_drive_path, serial_socket, console_socket, variables_path
     return [path_of(directory, server_id) for path_of in path_builders]
+
+
+def admit_to_disks(server_id: str, sockets: Iterable[str]) -> None:
+    """Let a guest's QEMU connect to the given NBD sockets, or raise OSError."""
+    for path in filter(None, sockets):
+        admit_group(Path(path), guest_user(server_id))
 
 
 def connect_console(path: str) -> socket.socket:

@@ -4,9 +4,7 @@ Calls to libvirt block, so they run in threads. Each operation inspects the curr
 only the missing steps, so it is idempotent. The attached devices are read from the domain (see
 `domain_xml`).
 
-The duration of some calls depends on the guest or on its memory size, so they use a separate thread
-pool. Observation also has its own thread, because a host that cannot report its state is considered
-dead.
+A call that may wait for QEMU uses `run_on_guest`, so that a hung guest fails only its own calls.
 """
 
 from __future__ import annotations
@@ -16,10 +14,9 @@ import contextlib
 import logging
 import socket
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -29,12 +26,15 @@ from computed.agent.domain_xml import (
     UEFI,
     HostSettings,
     config_drive_path,
-    console_socket,
+    contained,
     device_xml,
     devices_of,
     disk_element,
+    disk_sockets,
     domain_xml,
+    guest_user,
     interface_element,
+    is_contained,
     serial_log,
     serial_socket,
     serialize_xml,
@@ -42,7 +42,13 @@ from computed.agent.domain_xml import (
     with_current_paths,
     with_disk,
 )
-from computed.agent.guest_files import connect_console, guest_file_paths, last_bytes, remove_files
+from computed.agent.guest_files import (
+    admit_to_disks,
+    connect_console,
+    guest_file_paths,
+    last_bytes,
+    remove_files,
+)
 from computed.agent.libvirt_migrator import LibvirtMigrator
 from computed.agent.libvirt_session import LibvirtSession, enable_reconnect
 from computed.agent.libvirtd import rotated_logs
@@ -58,6 +64,7 @@ from computed.contract import (
     Capacity,
     Disk,
     Domain,
+    HostProblems,
     Interface,
     Observed,
 )
@@ -66,12 +73,19 @@ from core.errors import NotFound, Refused, Unavailable
 
 log = logging.getLogger("ringstack.compute")
 
-# Threads for slow calls. All pools together must stay below `libvirtd.REQUESTS_MAX`.
-SLOW_CALL_THREADS = 8
+PROBE_EVERY_US = 10_000_000  # Interval between requests that test whether QEMU responds.
+HUNG_MS = 15_000  # A QEMU process is hung if a request to its monitor takes this long.
+STATISTICS_TIMEOUT_S = 10.0
 GUEST_AGENT_TIMEOUT_S = 8  # Timeout for a response from the guest agent.
 LOG_BYTES = 1 << 20
 UNPLUG_TIMEOUT_S = 8.0
 UNPLUG_POLL_S = 0.1
+
+
+class _Inspection(NamedTuple):
+    guest: Observed
+    is_hung: bool = False
+    is_root: bool = False
 
 
 class LibvirtHypervisor:
@@ -81,30 +95,27 @@ class LibvirtHypervisor:
         self._env = env
         self._host_settings = host_settings
         self._capacity = capacity
-        self._slow_call_pool = ThreadPoolExecutor(SLOW_CALL_THREADS, "libvirt-slow")
-        self._observe_pool = ThreadPoolExecutor(1, "libvirt-observe")
-        self._statistics_pool = ThreadPoolExecutor(1, "libvirt-stats")
         self._session = session = LibvirtSession(uri)
         self._libvirt = session.libvirt
         self._run, self._connect, self._domain = session.run, session.connect, session.domain
         self.migrator = LibvirtMigrator(session, host_settings.directory)
         self._started_us: dict[str, int] = {}
+        self._on_guest = session.run_on_guest
+        self._probes: dict[str, asyncio.Task[None]] = {}  # By server ID.
+        self._probed_us = env.wall_us()
+        self._root_ids: list[str] = []
 
     def close(self) -> None:
         """Close the libvirt connection. The guests keep running."""
-        for pool in (
-            self._slow_call_pool,
-            self._observe_pool,
-            self._statistics_pool,
-        ):
-            pool.shutdown(wait=True)
+        for probe in self._probes.values():
+            probe.cancel()
         self._session.close()
 
     # -- Observation ------------------------------------------------------------------------------
 
     async def capacity(self) -> Capacity:
         """Return the host's capacity, including the hypervisor version."""
-        version = await self._run(lambda: self._connect().getVersion(), self._observe_pool)
+        version = await self._run(lambda: self._connect().getVersion())
         return Capacity(
             **{
                 **{name: getattr(self._capacity, name) for name in Capacity.__struct_fields__},
@@ -115,20 +126,43 @@ class LibvirtHypervisor:
     async def observe(self) -> dict[str, Observed]:
         """Return the observed state of every guest, keyed by server ID."""
 
-        def observe_domains() -> dict[str, Observed]:
-            observed = {}
+        def observe_domains() -> list[_Inspection]:
+            inspections = []
             for domain in self._connect().listAllDomains():
                 try:
-                    guest = self._observed(domain)
+                    inspections.append(self._inspect(domain))
                 except self._libvirt.libvirtError as error:
                     if error.get_error_code() != self._libvirt.VIR_ERR_NO_DOMAIN:
                         # A guest that cannot be inspected must not be reported as absent.
                         raise
-                else:
-                    observed[guest.server_id] = guest
-            return observed
+            return inspections
 
-        return await self._run(observe_domains, self._observe_pool)
+        inspections = {item.guest.server_id: item for item in await self._run(observe_domains)}
+        hung_ids = {server_id for server_id, item in inspections.items() if item.is_hung}
+        for server_id in sorted(hung_ids - self._session.hung_ids):
+            log.warning("the QEMU process of server %s does not respond", server_id)
+        self._session.hung_ids = hung_ids
+        self._root_ids = [server_id for server_id, item in inspections.items() if item.is_root]
+        observed = {server_id: item.guest for server_id, item in inspections.items()}
+        if abs(self._env.wall_us() - self._probed_us) >= PROBE_EVERY_US:
+            self._probed_us = self._env.wall_us()
+            for server_id in observed.keys() - self._probes.keys():
+                if observed[server_id].power in {RUNNING, PAUSED}:
+                    self._probes[server_id] = asyncio.create_task(self._probe(server_id))
+        return observed
+
+    async def _probe(self, server_id: str) -> None:
+        """Send QEMU a request. If it gets no response, libvirt shows its age to `_is_hung`."""
+        try:
+            await self._on_guest(server_id, lambda domain: domain.memoryStats())
+        except (NotFound, Unavailable) as error:
+            log.debug("could not probe server %s: %s", server_id, error.message)
+        finally:
+            del self._probes[server_id]
+
+    def problems(self) -> HostProblems:
+        """Return the problems that the last observation found."""
+        return HostProblems(sorted(self._session.hung_ids), sorted(self._root_ids))
 
     async def statistics(self) -> dict[str, dict[str, Any]]:
         """Return the libvirt statistics of all guests, keyed by server ID."""
@@ -143,23 +177,51 @@ class LibvirtHypervisor:
         )
         nowait_flag = libvirt.VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT
 
-        def measure() -> dict[str, dict[str, Any]]:
-            records = self._connect().getAllDomainStats(stat_groups, nowait_flag)
-            return {domain.UUIDString(): stats for domain, stats in records}
+        statistics: dict[str, dict[str, Any]] = {}
 
-        return await self._run(measure, self._statistics_pool)
+        def query(domain: Any) -> Any:
+            return self._connect().domainListGetStats([domain], stat_groups, nowait_flag)
 
-    def _observed(self, domain: Any) -> Observed:
-        server_id = domain.UUIDString()
-        devices = devices_of(domain.XMLDesc())
-        power = self._power_state(domain)
-        return Observed(
+        async def measure(server_id: str) -> None:
+            try:
+                async with asyncio.timeout(STATISTICS_TIMEOUT_S):
+                    for _, stats in await self._on_guest(server_id, query):
+                        statistics[server_id] = stats
+            except (NotFound, Unavailable, TimeoutError) as error:
+                log.info("could not measure server %s: %r", server_id, error)
+
+        await asyncio.gather(*map(measure, await self._run(self._server_ids)))
+        return statistics
+
+    def _server_ids(self) -> list[str]:
+        return [domain.UUIDString() for domain in self._connect().listAllDomains()]
+
+    def _inspect(self, domain: Any) -> _Inspection:
+        server_id, xml = domain.UUIDString(), domain.XMLDesc()
+        devices, power = devices_of(xml), self._power_state(domain)
+        guest = Observed(
             server_id,
             power,
             disks=devices.disks,
             interfaces=devices.interfaces,
             started_us=self._started_us.get(server_id, 0),
         )
+        if power not in {RUNNING, PAUSED}:
+            return _Inspection(guest)
+        try:  # An export that was closed and opened again has lost the guest's permission.
+            admit_to_disks(server_id, disk_sockets(xml))
+        except OSError as error:
+            log.warning("server %s may be unable to reconnect to a disk: %s", server_id, error)
+        return _Inspection(guest, self._is_hung(domain), not is_contained(xml))
+
+    def _is_hung(self, domain: Any) -> bool:
+        try:
+            state, _, duration_ms = domain.controlInfo()
+        except self._libvirt.libvirtError as error:
+            if error.get_error_code() != self._libvirt.VIR_ERR_OPERATION_INVALID:
+                raise
+            return False  # The guest has just stopped.
+        return bool(state == self._libvirt.VIR_DOMAIN_CONTROL_OCCUPIED and duration_ms >= HUNG_MS)
 
     def _power_state(self, domain: Any) -> str:
         libvirt, (state, reason) = self._libvirt, domain.state()
@@ -204,6 +266,10 @@ class LibvirtHypervisor:
                     "it (Debian's ovmf)"
                 )
                 raise Refused("NoFirmware", text)
+            for other_id in set(self._server_ids()) - {domain.server_id}:
+                if guest_user(other_id) == guest_user(domain.server_id):
+                    text = "another guest of this host has the same user ID; use another host"
+                    raise Refused("UserInUse", text)
             self._connect().defineXML(xml)
 
         await self._run(call)
@@ -211,24 +277,23 @@ class LibvirtHypervisor:
     async def start(self, server_id: str) -> None:
         """Power the guest on if it is off."""
 
-        def call() -> None:
-            domain = self._domain(server_id)
+        def call(domain: Any) -> None:
             if not domain.isActive():
+                admit_to_disks(server_id, disk_sockets(domain.XMLDesc()))
                 domain.createWithFlags(self._libvirt.VIR_DOMAIN_START_PAUSED)
                 self._started_us[server_id] = self._env.wall_us()
                 _unpause(domain)
 
-        await self._run(call)
+        await self._on_guest(server_id, call)
 
     async def shutdown(self, server_id: str) -> None:
         """Request a graceful shutdown of the guest."""
 
-        def call() -> None:
-            domain = self._domain(server_id)
+        def call(domain: Any) -> None:
             if self._power_state(domain) == RUNNING:
                 domain.shutdown()
 
-        await self._run(call, self._slow_call_pool)
+        await self._on_guest(server_id, call)
 
     async def stop(self, server_id: str) -> None:
         """Power the guest off and discard any saved memory."""
@@ -240,30 +305,30 @@ class LibvirtHypervisor:
             elif domain.hasManagedSaveImage():
                 domain.managedSaveRemove()
 
-        await self._run(call)
+        await self._run(call)  # libvirt ends QEMU with signals, so this works on a hung guest.
+        self._session.hung_ids.discard(server_id)
 
     async def reset(self, server_id: str) -> None:
         """Reset the guest."""
-        await self._run(lambda: self._domain(server_id).reset())
+        await self._on_guest(server_id, lambda domain: domain.reset())
 
     async def pause(self, server_id: str) -> None:
         """Pause the guest's CPUs."""
 
-        def call() -> None:
-            domain = self._domain(server_id)
+        def call(domain: Any) -> None:
             if self._power_state(domain) == RUNNING:
                 domain.suspend()
 
-        await self._run(call)
+        await self._on_guest(server_id, call)
 
     async def resume(self, server_id: str, disks: Sequence[Disk] = ()) -> None:
         """Resume a paused or suspended guest.
 
-        The domain XML stored with saved memory may have stale paths, so it is updated first.
+        The domain XML stored with saved memory may have stale paths or lack the guest's user, so it
+        is updated first.
         """
 
-        def call() -> None:
-            domain = self._domain(server_id)
+        def call(domain: Any) -> None:
             power = self._power_state(domain)
             if power == PAUSED:
                 _unpause(domain)
@@ -273,25 +338,23 @@ class LibvirtHypervisor:
                 saved_xml = domain.managedSaveGetXMLDesc(
                     self._libvirt.VIR_DOMAIN_SAVE_IMAGE_XML_SECURE
                 )
-                updated_xml = with_current_paths(
-                    saved_xml, disks, guest_file_paths(self._host_settings.directory, server_id)
-                )
-                if updated_xml is not None:
-                    domain.managedSaveDefineXML(updated_xml)
+                files = guest_file_paths(self._host_settings.directory, server_id)
+                updated_xml = contained(with_current_paths(saved_xml, disks, files) or saved_xml)
+                domain.managedSaveDefineXML(updated_xml)
+                admit_to_disks(server_id, disk_sockets(updated_xml))
                 domain.createWithFlags(self._libvirt.VIR_DOMAIN_START_PAUSED)
                 _unpause(domain)
 
-        await self._run(call)
+        await self._on_guest(server_id, call)
 
     async def suspend(self, server_id: str) -> None:
         """Save the guest's memory and power it off."""
 
-        def call() -> None:
-            domain = self._domain(server_id)
+        def call(domain: Any) -> None:
             if domain.isActive():
                 domain.managedSave()
 
-        await self._run(call, self._slow_call_pool)
+        await self._on_guest(server_id, call)
 
     async def destroy(self, server_id: str) -> None:
         """Power the guest off, undefine it and delete its files."""
@@ -318,12 +381,11 @@ class LibvirtHypervisor:
         return int(libvirt.VIR_DOMAIN_AFFECT_CONFIG | live)
 
     async def _attach(self, server_id: str, kind: str, alias: str, xml: str) -> None:
-        def call() -> None:
-            domain = self._domain(server_id)
+        def call(domain: Any) -> None:
             if device_xml(domain.XMLDesc(), kind, alias) is None:
                 domain.attachDeviceFlags(xml, self._affect_flags(domain))
 
-        await self._run(call)
+        await self._on_guest(server_id, call)
 
     async def _detach(self, server_id: str, kind: str, alias: str) -> None:
         """Request a device unplug and wait up to `UNPLUG_TIMEOUT_S` seconds for it.
@@ -332,8 +394,7 @@ class LibvirtHypervisor:
             Unavailable: The guest has not released the device.
         """
 
-        def request_detach() -> bool:
-            domain = self._domain(server_id)
+        def request_detach(domain: Any) -> bool:
             for flags, scope in self._flags_per_scope(domain):
                 element = device_xml(domain.XMLDesc(flags), kind, alias)
                 if element is not None:
@@ -343,7 +404,7 @@ class LibvirtHypervisor:
         def is_detached() -> bool:
             return device_xml(self._domain(server_id).XMLDesc(), kind, alias) is None
 
-        if await self._run(request_detach):
+        if await self._on_guest(server_id, request_detach):
             return
         for _ in range(int(UNPLUG_TIMEOUT_S / UNPLUG_POLL_S)):
             await asyncio.sleep(UNPLUG_POLL_S)
@@ -369,8 +430,7 @@ class LibvirtHypervisor:
         hotplug_xml = serialize_xml(disk_element(msgspec.structs.replace(disk, boot_index=-1)))
         libvirt = self._libvirt
 
-        def call() -> None:
-            domain = self._domain(server_id)
+        def call(domain: Any) -> None:
             inactive_xml = domain.XMLDesc(libvirt.VIR_DOMAIN_XML_INACTIVE)
             if device_xml(inactive_xml, "disk", disk.attachment_id) is None:
                 self._connect().defineXML(with_disk(inactive_xml, disk))
@@ -378,10 +438,11 @@ class LibvirtHypervisor:
                 domain.isActive()
                 and device_xml(domain.XMLDesc(), "disk", disk.attachment_id) is None
             ):
+                admit_to_disks(server_id, [disk.unix_socket])
                 domain.attachDeviceFlags(hotplug_xml, libvirt.VIR_DOMAIN_AFFECT_LIVE)
                 enable_reconnect(domain, disk.attachment_id)
 
-        await self._run(call)
+        await self._on_guest(server_id, call)
 
     async def detach_disk(self, server_id: str, attachment_id: str) -> None:
         await self._detach(server_id, "disk", attachment_id)
@@ -392,12 +453,11 @@ class LibvirtHypervisor:
         A stopped guest sees the new size at its next start.
         """
 
-        def call() -> None:
-            domain = self._domain(server_id)
+        def call(domain: Any) -> None:
             if domain.isActive():
                 nbd_connection.notify_guest(partial(libvirt_loader.monitor_command, domain), disk)
 
-        await self._run(call)
+        await self._on_guest(server_id, call)
 
     async def attach_interface(self, server_id: str, interface: Interface) -> None:
         xml = serialize_xml(interface_element(interface))
@@ -420,66 +480,67 @@ class LibvirtHypervisor:
 
     async def console(self, server_id: str, kind: str) -> socket.socket:
         """Connect to the guest's VNC server or serial console."""
-        path = (serial_socket if kind == SERIAL else console_socket)(
-            self._host_settings.directory, server_id
-        )
 
-        def call() -> socket.socket:
+        def connect_serial() -> socket.socket:
             self._domain(server_id)
-            return connect_console(path)
+            return connect_console(serial_socket(self._host_settings.directory, server_id))
 
-        return await self._run(call)
+        def connect_screen(domain: Any) -> socket.socket:
+            if not domain.isActive():
+                raise NotFound("NoConsole", "the console is not available: the guest is off")
+            # QEMU could replace its socket with a link, so libvirt passes it a connection.
+            return socket.socket(fileno=domain.openGraphicsFD(0))
+
+        if kind == SERIAL:
+            return await self._run(connect_serial)
+        return await self._on_guest(server_id, connect_screen)
 
     async def screenshot(self, server_id: str) -> bytes:
         """Return a screenshot in PPM format."""
 
-        def call() -> bytes:
+        def call(domain: Any) -> bytes:
             stream = self._connect().newStream()
-            self._domain(server_id).screenshot(stream, 0)
+            domain.screenshot(stream, 0)
             chunks: list[bytes] = []
             stream.recvAll(lambda _stream, data, _opaque: chunks.append(bytes(data)), None)
             stream.finish()
             return b"".join(chunks)
 
-        return await self._run(call)
+        return await self._on_guest(server_id, call)
 
     async def set_password(self, server_id: str, user: str, password: str) -> None:
         """Set a user's password through the guest agent."""
 
-        def call() -> None:
-            domain = self._domain(server_id)
+        def call(domain: Any) -> None:
             domain.agentSetResponseTimeout(GUEST_AGENT_TIMEOUT_S)
             domain.setUserPassword(user, password, 0)
 
-        await self._run(call, self._slow_call_pool)
+        await self._on_guest(server_id, call)
 
     async def freeze(self, server_id: str) -> int:
         """Freeze the guest's file systems and return their number."""
 
-        def call() -> int:
-            domain = self._domain(server_id)
+        def call(domain: Any) -> int:
             domain.agentSetResponseTimeout(FREEZE_TIMEOUT_S)
             return int(domain.fsFreeze())
 
-        return await self._run(call, self._slow_call_pool)
+        return await self._on_guest(server_id, call)
 
     async def thaw(self, server_id: str) -> int:
         """Thaw the guest's file systems and return how many were frozen."""
 
-        def call() -> int:
-            domain = self._domain(server_id)
+        def call(domain: Any) -> int:
             if self._power_state(domain) in {STOPPED, CRASHED}:
                 return 0
             domain.agentSetResponseTimeout(THAW_TIMEOUT_S)
             return int(domain.fsThaw())
 
-        return await self._run(call, self._slow_call_pool)
+        return await self._on_guest(server_id, call)
 
     async def diagnostics(self, server_id: str) -> dict[str, object]:
         """Return diagnostics in the format of microversion 2.48."""
 
-        def call() -> dict[str, object]:
-            domain = self._domain(server_id)
+        def call(domain: Any) -> dict[str, object]:
             _, maximum_kib, used_kib, count, busy_ns = domain.info()
             devices = devices_of(domain.XMLDesc())
             power, active = self._power_state(domain), domain.isActive()
@@ -515,7 +576,7 @@ class LibvirtHypervisor:
                 ],
             }
 
-        return await self._run(call)
+        return await self._on_guest(server_id, call)
 
     def _uptime_s(self, server_id: str) -> int:
         started_us = self._started_us.get(server_id, self._env.wall_us())

@@ -10,10 +10,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import re
+import shutil
 from collections import deque
 from collections.abc import AsyncIterator, Callable
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,10 +23,11 @@ from computed.agent import libvirt_loader, migration_filter
 from computed.agent.domain_xml import (
     can_run_while_copied,
     config_drive_path,
+    guest_user,
     serial_log,
     with_current_paths,
 )
-from computed.agent.guest_files import guest_file_paths, last_bytes
+from computed.agent.guest_files import admit_to_disks, guest_file_paths, last_bytes
 from computed.agent.libvirt_session import LibvirtSession, enable_reconnect
 from computed.agent.libvirtd import Libvirtd, rotated_logs
 from computed.agent.migration_filter import MESSAGE_BYTES_MAX, WORD, Expected
@@ -33,7 +35,7 @@ from computed.agent.migration_tunnel import ACCEPTED, Stream, Tunnel, closing, c
 from computed.contract import Domain, MemoryProgress, Migration
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from core.real import write_durably
-from core.rpc.link import remove_socket
+from core.runtime.socket_owner import check_listener
 
 CONTROL, MEMORY, CONFIG_DRIVE, CONSOLE_LOG, HAND_OVER = "control", "memory", "drive", "log", "done"
 FILE_BYTES_MAX = 64 << 20
@@ -45,6 +47,7 @@ CONFIRM_POLL_S = 0.01
 # In this phase of its job, libvirt kills the guest, even if libvirtd is restarted meanwhile.
 CONFIRMED = re.compile(rb"<job [^>]*async='migration out' phase='confirm3'")
 TRANSFERS_MAX = 4
+INCOMING = "incoming"  # The directory in which the target's QEMU creates its socket.
 # Announcements after 0, 50, 150, 300 and 500 ms.
 ANNOUNCE = {
     "execute": "announce-self",
@@ -69,7 +72,7 @@ class LibvirtMigrator:
     def __init__(self, session: LibvirtSession, directory: str) -> None:
         self._session, self._directory = session, directory
         self._libvirt = session.libvirt
-        self._pool = ThreadPoolExecutor(TRANSFERS_MAX, "libvirt-migrate")
+        self._transfer_slots = asyncio.Semaphore(TRANSFERS_MAX)
         self._transfers: dict[str, asyncio.Future[None]] = {}  # By server ID.
         self._handed_over = deque[str](maxlen=TRANSFERS_MAX)  # The latest migration IDs.
         self._connected: tuple[Tunnel, Libvirtd] | None = None
@@ -94,12 +97,12 @@ class LibvirtMigrator:
         await self._send_file(migration, CONSOLE_LOG, self._console_log(server_id))
         name = await self._session.run(lambda: self._session.domain(server_id).name())
         status_file = libvirtd.run_directory / "qemu" / f"{name}.xml"
-        async with contextlib.AsyncExitStack() as stack:
+        async with self._transfer_slots, contextlib.AsyncExitStack() as stack:
             for channel in (CONTROL, MEMORY):
                 path = libvirtd.run_directory / _socket_name(server_id, channel)
                 await stack.enter_async_context(tunnel.expose(migration, channel, path))
-            call = self._session.run(partial(self._migrate, server_id), self._pool)
-            transfer = self._transfers[server_id] = asyncio.ensure_future(call)
+            transfer = self._session.run(partial(self._migrate, server_id))
+            self._transfers[server_id] = transfer
             await self._hand_over_early(server_id, migration, status_file, transfer)
             try:
                 await asyncio.shield(transfer)
@@ -126,20 +129,15 @@ class LibvirtMigrator:
                 return
 
     def _migrate(self, server_id: str) -> None:
-        """Run the migration on a separate connection, because the call lasts until its end."""
-        connection = self._libvirt.open(self._session.uri)
-        try:
-            domain = connection.lookupByUUIDString(server_id)
-            if not can_run_while_copied(domain.XMLDesc()):
-                domain.suspend()
-            domain.migrateSetMaxDowntime(DOWNTIME_MS)
-            domain.migrateToURI3(
-                f"qemu+unix:///system?socket=/run/libvirt/{_socket_name(server_id, CONTROL)}",
-                {self._libvirt.VIR_MIGRATE_PARAM_URI: _memory_uri(server_id)},
-                migration_filter.FLAGS,
-            )
-        finally:
-            connection.close()
+        domain = self._session.domain(server_id)
+        if not can_run_while_copied(domain.XMLDesc()):
+            domain.suspend()
+        domain.migrateSetMaxDowntime(DOWNTIME_MS)
+        domain.migrateToURI3(
+            f"qemu+unix:///system?socket=/run/libvirt/{_socket_name(server_id, CONTROL)}",
+            {self._libvirt.VIR_MIGRATE_PARAM_URI: _memory_uri(server_id)},
+            migration_filter.FLAGS,
+        )
 
     def _console_log(self, server_id: str) -> bytes:
         path = serial_log(self._directory, server_id)
@@ -156,7 +154,7 @@ class LibvirtMigrator:
                 raise Unavailable("NotStored", f"host {migration.target} could not store a file")
 
     async def progress(self, server_id: str) -> MemoryProgress:
-        stats = await self._session.run(lambda: self._session.domain(server_id).jobStats())
+        stats = await self._session.run_on_guest(server_id, lambda domain: domain.jobStats())
         names = ("memory_total", "memory_processed", "memory_remaining")
         return MemoryProgress(*(int(stats.get(name, 0)) for name in names))
 
@@ -165,7 +163,7 @@ class LibvirtMigrator:
             transfer = self._transfers.get(server_id)
             has_returned = transfer is None or transfer.done()
             try:
-                was_sent = await self._session.run(partial(self._abort_job, server_id))
+                was_sent = await self._session.run_on_guest(server_id, self._abort_job)
             except NotFound:
                 was_sent = False
             if was_sent is not None and has_returned:
@@ -174,9 +172,9 @@ class LibvirtMigrator:
                 return was_sent
             await asyncio.sleep(SETTLE_POLL_S)
 
-    def _abort_job(self, server_id: str) -> bool | None:
+    def _abort_job(self, domain: Any) -> bool | None:
         """Abort a domain's job and return None. Without a job, return True if it was sent."""
-        libvirt, domain = self._libvirt, self._session.domain(server_id)
+        libvirt = self._libvirt
         try:
             if domain.isActive() and domain.jobInfo()[0] != libvirt.VIR_DOMAIN_JOB_NONE:
                 domain.abortJob()
@@ -208,32 +206,37 @@ class LibvirtMigrator:
         definition = await self._session.run(
             lambda: self._session.domain(server_id).XMLDesc(inactive)
         )
-        memory_socket = libvirtd.run_directory / _socket_name(server_id, MEMORY)
+        incoming = libvirtd.run_directory / _socket_name(server_id, INCOMING)
+        memory_uri, user = f"unix:///run/libvirt/{incoming.name}/{MEMORY}", guest_user(server_id)
 
         def localize(xml: str) -> str:
             files = guest_file_paths(self._directory, server_id)
+            admit_to_disks(server_id, (disk.unix_socket for disk in domain.disks))
             local_xml = with_current_paths(xml, domain.disks, files) or xml
             return migration_filter.checked_xml(local_xml, definition)
 
         async def serve(channel: str, stream: Stream) -> None:
             try:
                 if channel == CONTROL:
-                    expected = Expected(domain.name, _memory_uri(server_id), localize)
+                    expected = Expected(domain.name, memory_uri, localize)
                     async with closing(await connect_unix(libvirtd.socket)) as daemon:
                         await splice(stream, daemon, partial(_forward_calls, expected))
                 elif channel == MEMORY:
-                    async with closing(await connect_unix(memory_socket)) as qemu:
+                    async with closing(await connect_unix(incoming / MEMORY)) as qemu:
+                        check_listener(qemu.writer, user)
                         await splice(stream, qemu)
                 else:
                     await self._receive_file(server_id, channel, stream, on_hand_over)
             except RingstackError as error:
                 on_error(error)
 
+        incoming.mkdir(mode=0o700, exist_ok=True)
         try:
+            os.chown(incoming, user, user)
             async with tunnel.accept(migration, serve):
                 yield
         finally:
-            remove_socket(memory_socket)
+            shutil.rmtree(incoming, ignore_errors=True)
 
     async def _receive_file(
         self, server_id: str, channel: str, stream: Stream, on_hand_over: Callable[[], None]
@@ -254,8 +257,7 @@ class LibvirtMigrator:
         stream.writer.write(ACCEPTED)
 
     async def activate(self, server_id: str, *, resume: bool) -> None:
-        def call() -> None:
-            domain = self._session.domain(server_id)
+        def call(domain: Any) -> None:
             if not domain.isActive():
                 return
             if resume and domain.state()[0] == self._libvirt.VIR_DOMAIN_PAUSED:
@@ -264,7 +266,7 @@ class LibvirtMigrator:
             enable_reconnect(domain)
 
         with contextlib.suppress(NotFound):
-            await self._session.run(call)
+            await self._session.run_on_guest(server_id, call)
 
 
 def _announce(domain: Any) -> None:

@@ -3,6 +3,10 @@
 It runs in the cloud's network namespace, which holds the taps. A mount namespace replaces libvirt's
 standard directories, so it never conflicts with a system libvirtd or that of another cloud.
 
+QEMU runs without root, so it cannot pass through the data directory, or through a home directory
+above it. In the namespace, an empty file system covers each such directory, and only the guests'
+files and the volume sockets are mounted back at their usual paths.
+
 Guests outlive libvirtd, and libvirtd outlives the compute agent. Each reconnects after a restart.
 Only the owner can open its Unix socket.
 
@@ -19,7 +23,7 @@ import logging
 import os
 import shutil
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from urllib.parse import quote
 
@@ -37,18 +41,33 @@ SUPERVISE_EVERY_S = 5.0
 LOG_BYTES_MAX = 2 << 20  # Size at which a guest's log is rotated.
 LOG_BACKUPS = 1  # Number of rotated logs to keep.
 DAEMON_LOG_BYTES_MAX = 8 << 20
-REQUESTS_MAX = 16  # Concurrent requests per client. Some of them block on guests.
+WORKERS_MAX = 1024  # libvirtd starts its threads on demand. A hung guest occupies a few.
 # Private directories that are mounted over libvirt's standard ones.
 PRIVATE_DIRECTORIES = ("run", "lib", "log", "etc")
+# The directories on the way to those that libvirt creates for a guest.
+SEARCHABLE = (
+    *(".", "run", "lib", "lib/qemu"),
+    *("lib/qemu/channel", "lib/qemu/channel/target", "lib/qemu/nvram"),
+)
 # Probing QEMU's capabilities takes seconds, so all clouds on the machine share libvirt's cache.
 CACHE = Path("/var/cache/ringstack/libvirt")
-# $1 is the private directory and $2 is the cache. Only paths are passed in, and only as arguments.
-# The script first unmounts the host's file systems, except the one that holds $1, because this
-# namespace would keep them busy.
+# $1 is the cache and $2 is the private directory. Guests can reach $2 and all further arguments.
+# Only paths are passed in, and only as arguments. The script unmounts the host's file systems,
+# except the one that holds $2, because this namespace would keep them busy.
 START_SCRIPT = """
 set -eu
+umask 022
+cache=$1 stage=/run/ringstack
+shift
+mkdir -p $stage
+mount -t tmpfs -o mode=700 stage $stage  # This also hides the files of the network agent.
+number=0
+for path; do
+  mkdir $stage/$((number += 1))
+  mount --bind "$path" $stage/$number
+done
 while read -r source place kind rest; do
-  case "$place" in /|/usr|/var|/boot|/etc|/home|/proc*|/sys*|/dev*) continue;; esac
+  case "$place" in /|/usr|/var|/boot|/etc|/home|/proc*|/sys*|/dev*|$stage/*) continue;; esac
   case "$1/" in "$place"/*) continue;; esac
   case "$source:$kind" in /dev/*|*:fuse*) umount -l "$place" 2>/dev/null || true;; esac
 done </proc/self/mounts
@@ -57,16 +76,36 @@ for name in run lib log cache etc; do
     run) place=/run/libvirt;; etc) place=/etc/libvirt;; *) place=/var/$name/libvirt;;
   esac
   mkdir -p "$place"
-  case $name in cache) mount --bind "$2" "$place";; *) mount --bind "$1/$name" "$place";; esac
+  case $name in cache) mount --bind "$cache" "$place";; *) mount --bind "$1/$name" "$place";; esac
 done
+cover_closed_directories() {
+  [ "$1" != / ] || return 0
+  cover_closed_directories "$(dirname "$1")"
+  mkdir -p "$1"
+  [ -n "$(find -H "$1" -maxdepth 0 -perm -o+x)" ] || mount -t tmpfs -o mode=755 cover "$1"
+}
+number=0
+for path; do
+  cover_closed_directories "$(realpath -m "$(dirname "$path")")"
+  cover_closed_directories "$(dirname "$path")"
+  mkdir -p "$path"
+  mount --bind $stage/$((number += 1)) "$path"
+done
+if [ -c /dev/kvm ]; then  # The guests' users are in no group. libvirtd itself opens taps and vhost.
+  cp -a /dev/kvm $stage/kvm
+  chmod 666 $stage/kvm
+  mount --bind $stage/kvm /dev/kvm
+fi
+mount -t proc -o hidepid=2 proc /proc
 ulimit -c 0  # a guest that crashes its QEMU would leave all its memory on our disk
 cd "$1"  # the log path of libvirtd must not contain spaces
 exec libvirtd -f /etc/libvirt/libvirtd.conf -p "$1/libvirtd.pid"
 """
+# The account only probes QEMU's capabilities. Each domain names its own user (see `domain_xml`).
 QEMU_CONF = """\
-user = "root"
-group = "root"
-dynamic_ownership = 0
+user = "libvirt-qemu"
+group = "+65534"
+dynamic_ownership = 1
 remember_owner = 0
 security_driver = "none"
 cgroup_controllers = []
@@ -89,9 +128,13 @@ def rotated_logs(path: str) -> list[str]:
 
 
 class Libvirtd:
-    """Manager of the libvirtd and virtlogd that run from one directory."""
+    """Manager of the libvirtd and virtlogd that run from one directory.
 
-    def __init__(self, directory: Path, namespace: str) -> None:
+    Guests can reach that directory and the `shared` ones, as far as the permissions allow.
+    """
+
+    def __init__(self, directory: Path, namespace: str, shared: Sequence[Path] = ()) -> None:
+        self._shared = shared
         self._directory = directory
         self._namespace = namespace
         self._pid_file = directory / "libvirtd.pid"
@@ -113,11 +156,13 @@ class Libvirtd:
             f'unix_sock_dir = "{self._directory}/sock"\n'
             'auth_unix_ro = "none"\nauth_unix_rw = "none"\n'
             'unix_sock_rw_perms = "0700"\nunix_sock_ro_perms = "0700"\n'
-            f"max_client_requests = {REQUESTS_MAX}\n"
+            f"max_workers = {WORKERS_MAX}\n"
             f'host_uuid = "{host_uuid}"\nlog_outputs = "3:file:libvirtd.log"\n'
         )
+        # If a shared directory appears or is replaced, libvirtd must restart to mount it.
+        inodes = [path.stat().st_ino for path in self._shared if path.is_dir()]
         texts = {
-            "qemu.conf": QEMU_CONF,
+            "qemu.conf": f"{QEMU_CONF}# The inodes of the shared directories: {inodes}\n",
             "libvirtd.conf": libvirtd_conf,
             "virtlogd.conf": VIRTLOGD_CONF,
         }
@@ -140,7 +185,9 @@ class Libvirtd:
             make_directory(self._directory / name)
         make_directory(CACHE)
         make_directory(self._directory / "sock")
-        self._directory.chmod(0o700)
+        for name in SEARCHABLE:
+            make_directory(self._directory / name)
+            (self._directory / name).chmod(0o711)
         make_directory(self._directory / "etc" / "qemu")
         for path, text in settings.items():
             write_durably(path, text)
@@ -173,7 +220,8 @@ class Libvirtd:
             await self._spawn(
                 *enter,
                 *("unshare", "--mount", "--propagation", "private"),
-                *("sh", "-c", START_SCRIPT, "libvirtd", str(self._directory), str(CACHE)),
+                *("sh", "-c", START_SCRIPT, "libvirtd", str(CACHE), str(self._directory)),
+                *(str(path) for path in self._shared if path.is_dir()),
             )
             await self._wait_until_ready(lambda: self.socket.exists() and self.pid() > 0, LIBVIRTD)
         if not _running_pid(self._logger_pid_file):
@@ -188,6 +236,7 @@ class Libvirtd:
     async def _spawn(self, *command: str) -> None:
         """Start a detached process that outlives the agent."""
         with (self._directory / "libvirtd.out").open("ab") as sink:
+            os.fchmod(sink.fileno(), 0o600)
             await asyncio.create_subprocess_exec(
                 *command,
                 stdin=asyncio.subprocess.DEVNULL,

@@ -37,6 +37,8 @@ log = logging.getLogger("ringstack.compute")
 LONG_POLL_S = 20.0
 OBSERVE_EVERY_S = 1.0  # Poll interval for unannounced changes, such as a guest powering itself off.
 HEARTBEAT_S = 5.0
+# libvirt lists no guests while it kills a hung one. The heartbeat continues for this long.
+OBSERVE_DELAY_S_MAX = 60.0
 # The first retries are quick, because the network agent may still be creating the guest's
 # interface.
 RETRY_S = (0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0)
@@ -165,6 +167,7 @@ class Agent:
         self._woken = asyncio.Event()
         self.migrations = Migrations(hypervisor, nvram, self._woken.set)
         self._step_tasks: dict[str, asyncio.Task[None]] = {}
+        self._fence_tasks: dict[str, asyncio.Task[None]] = {}
         self._faults: dict[str, _Fault] = {}
         self._restarts: dict[str, _Restart] = {}
         # The times of the first shutdown request and of the next one, by server ID.
@@ -230,9 +233,9 @@ class Agent:
         version, busy = self._desired.version, set(self._step_tasks)
         # A migration that ends during the observation may make it outdated.
         migrating_ids = set(self.migrations.server_ids)
-        self._observed = await self._hypervisor.observe()
+        self._observed = await self._observe()
         self._commands.store()
-        await self._stop_fenced_guests()
+        self._stop_fenced_guests()
         if self._has_desired_state:  # Take no action before the first desired state has arrived.
             self.migrations.reconcile(self._desired, self._step_tasks.keys())
             busy |= migrating_ids - {
@@ -244,17 +247,37 @@ class Agent:
             self._start_steps([step for step in steps if step.server_id not in migrating_ids])
         await self._send_report(version, busy | self._step_tasks.keys())
 
-    async def _stop_fenced_guests(self) -> None:
+    async def _observe(self) -> dict[str, Observed]:
+        """Observe the guests. If that is slow, repeat the last report as a heartbeat."""
+        heartbeat = asyncio.create_task(self._repeat_last_report())
+        try:
+            return await self._hypervisor.observe()
+        finally:
+            heartbeat.cancel()
+
+    async def _repeat_last_report(self) -> None:
+        for _ in range(int(OBSERVE_DELAY_S_MAX / HEARTBEAT_S)):
+            await asyncio.sleep(HEARTBEAT_S)
+            if self._last_report is not None:
+                await self._deliver(self._last_report)
+
+    def _stop_fenced_guests(self) -> None:
         """Power off the guests that now run on another host. This does not need the API."""
         fenced_ids = self._fenced_ids() if self._observed else frozenset()
         if not fenced_ids:
             return
         for server_id in reconcile.fenced_guests(self._desired, self._observed, fenced_ids):
-            log.warning("stopping server %s, because its volume was fenced", server_id)
-            try:
-                await self._hypervisor.stop(server_id)
-            except RingstackError as error:
-                log.warning("could not stop server %s, will retry: %s", server_id, error.message)
+            if server_id not in self._fence_tasks:
+                self._fence_tasks[server_id] = asyncio.create_task(self._stop_fenced(server_id))
+
+    async def _stop_fenced(self, server_id: str) -> None:
+        log.warning("stopping server %s, because its volume was fenced", server_id)
+        try:
+            await self._hypervisor.stop(server_id)
+        except RingstackError as error:
+            log.warning("could not stop server %s, will retry: %s", server_id, error.message)
+        finally:
+            del self._fence_tasks[server_id]
 
     def _start_steps(self, pending_steps: list[reconcile.Step]) -> None:
         now_s = asyncio.get_running_loop().time()
@@ -400,8 +423,12 @@ class Agent:
             tuple(self._with_command_and_fault(server_id) for server_id in sorted(server_ids)),
             tuple(sorted(busy)),
         )
-        if report == self._last_report and now_s - self._last_report_s < HEARTBEAT_S:
-            return
+        if report != self._last_report or now_s - self._last_report_s >= HEARTBEAT_S:
+            self._last_report = None  # The API may store this report even if the call fails.
+            await self._deliver(report)
+
+    async def _deliver(self, report: HostReport) -> None:
+        now_s = asyncio.get_running_loop().time()
         try:
             await self._api.report(report)
         except Unavailable as error:

@@ -14,6 +14,7 @@ import os
 from functools import partial
 from pathlib import Path
 
+from blockd.nbd import sockets
 from blockd.nbd.fence_marks import FenceMarks
 from computed.agent import acceleration
 from computed.agent.api_client import ComputeApiClient
@@ -92,8 +93,13 @@ async def serve(data: Path) -> None:
     paths = HostPaths.of(installation, config)
     env = RealEnv()
     make_directory(paths.guest_dir)
+    paths.guest_dir.chmod(0o711)
+    if not installation.volume_sockets.is_symlink():  # A link leads to another user's directory.
+        sockets.create_root(installation.volume_sockets)
     await ensure(host_namespace(installation))
-    libvirtd = Libvirtd(paths.directory, host_namespace(installation))
+    libvirtd = Libvirtd(
+        paths.directory, host_namespace(installation), [installation.volume_sockets]
+    )
     host_uuid = paths.host_uuid(env)
     virt_type, _ = await asyncio.gather(
         acceleration.detect_accelerator(), libvirtd.start(host_uuid)

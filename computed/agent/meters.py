@@ -1,6 +1,6 @@
 """Collection and delivery of guest usage meters.
 
-Once per interval, one hypervisor call measures all guests. Each batch is resent until it is
+Once per interval, the hypervisor measures all guests. Each batch is resent until it is
 acknowledged.
 
 Calls never overlap. An interval that passes during a call is skipped.

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from lxml import etree
 
-from computed.agent.domain_xml import parse_xml, serialize_xml
+from computed.agent.domain_xml import contained, parse_xml, serialize_xml
 from core.errors import Refused
 
 WORD = struct.Struct(">I")
@@ -137,12 +137,14 @@ def _settings(element: etree._Element, parent: str = "") -> Iterator[tuple[str, 
 def checked_xml(xml: str, definition: str) -> str:
     """Return an incoming guest's XML if it needs only the host resources of its `definition`.
 
+    The result names the guest's own user, even if the guest ran as root on the source.
+
     Raises:
         Refused: The XML has another setting.
         Corrupt: The XML is invalid.
     """
-    root, allowed = parse_xml(xml), set(_settings(parse_xml(definition)))
-    if root.getroottree().docinfo.doctype:
+    root, allowed = parse_xml(contained(xml)), set(_settings(parse_xml(definition)))
+    if parse_xml(xml).getroottree().docinfo.doctype:
         raise _rejection("XML with a document type")
     # libvirt generates these on each host.
     for element in root.xpath("resource | seclabel"):
@@ -157,4 +159,6 @@ def checked_xml(xml: str, definition: str) -> str:
                 f"the guest's setting {path[:200]} = {value[:200]!r}, which its definition lacks; "
                 "hard-reboot or cold-migrate the server"
             )
-    return serialize_xml(root)
+    if root.find("uuid") is None:
+        raise _rejection("XML without a UUID")
+    return contained(serialize_xml(root))

@@ -78,7 +78,7 @@ class NvramStore:
             mtime_ns = path.stat().st_mtime_ns
             if self._uploaded.get(server_id) == mtime_ns:
                 return
-            data = await asyncio.to_thread(lambda: zlib.compress(path.read_bytes(), 1))
+            data = await asyncio.to_thread(_compress, path)
         except FileNotFoundError:  # The guest has no variables file.
             return
         try:
@@ -100,6 +100,11 @@ class NvramStore:
                     await self.upload(server_id)
                 except (RingstackError, OSError) as error:
                     log.info("could not save the UEFI variables of server %s: %s", server_id, error)
+
+
+def _compress(path: Path) -> bytes:
+    with path.open("rb") as file:  # QEMU owns the file, so its size is not trusted.
+        return zlib.compress(file.read(FILE_BYTES_MAX), 1)
 
 
 def _decompress(data: bytes) -> bytes:

@@ -1,6 +1,7 @@
 """Requests from the compute service to a host agent, served only over node links.
 
 - `GET /log/SERVER`, `GET /diagnostics/SERVER` and `GET /screenshot/SERVER` inspect a guest.
+- `GET /problems/` returns the host's `HostProblems`.
 - `POST /password/SERVER` sets a password in the guest.
 - `POST /vnc/SERVER` and `POST /serial/SERVER` open a console and return its name. GET, POST and
   DELETE on `/line/NAME` read, write and close it.
@@ -68,6 +69,8 @@ class AgentRpc:
             return await self._handle_console(request, server_id)
         hypervisor = self._hypervisor_of(server_id)
         match request.method, kind:
+            case "GET", "problems":
+                return _json(200, hypervisor.problems())
             case "GET", "log":
                 return Response(200, (), await hypervisor.console_log(server_id))
             case "GET", "screenshot":

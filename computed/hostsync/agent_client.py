@@ -10,8 +10,10 @@ from collections.abc import AsyncIterator
 from typing import Any
 from urllib.parse import quote
 
+import msgspec
+
 from computed.agent.console_relay import READ_WAIT_S
-from computed.contract import FREEZE_TIMEOUT_S, THAW_TIMEOUT_S
+from computed.contract import FREEZE_TIMEOUT_S, THAW_TIMEOUT_S, HostProblems
 from computed.fault import error_message
 from core.env import Env
 from core.errors import Conflict, NotFound, Refused, Unavailable
@@ -118,6 +120,11 @@ class AgentClient:
         """Return a guest's diagnostic counters."""
         reply = await self._request(host, "GET", f"/diagnostics/{quote(server_id, safe='')}")
         return dict(decode_reply(reply, "diagnostics"))
+
+    async def problems(self, host: str, timeout_s: float) -> HostProblems:
+        """Return the servers of a host that need an operator."""
+        reply = await self._request(host, "GET", "/problems/", timeout_s=timeout_s)
+        return msgspec.convert(decode_reply(reply, "guest problems"), HostProblems)
 
     async def screenshot(self, host: str, server_id: str) -> bytes:
         """Return a screenshot of a guest as a portable pixmap (PPM)."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import socket
 import subprocess
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -19,6 +20,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from blockd.nbd import sockets
 from cli.cloud import compute_prerequisites
 from computed.agent import libvirt_loader
 from computed.agent.domain_xml import HostSettings
@@ -60,11 +62,21 @@ async def fake_hypervisor(root: Path) -> AsyncIterator[Hypervisor]:
     yield FakeHypervisor(RealEnv(), CAPACITY)
 
 
+def libvirtd_of(root: Path, namespace: str = "", exports: Path | None = None) -> Libvirtd:
+    shared = [root / "m", (exports or root) / "nbd"]
+    for directory in shared:
+        sockets.create_root(directory)
+    return Libvirtd(root / LIBVIRTD, namespace, shared)
+
+
 @asynccontextmanager
 async def libvirt_hypervisor(
-    root: Path, *, is_clustered: bool = False
+    root: Path, *, is_clustered: bool = False, exports: Path | None = None
 ) -> AsyncIterator[Hypervisor]:
-    """Run a private libvirtd in a network namespace with one tap device."""
+    """Run a private libvirtd in a network namespace with one tap device.
+
+    Its guests can reach the `Exports` of the directory `exports`, which defaults to `root`.
+    """
     with tool_install.install_lock():
         compute_prerequisites.install()
     nbd_tools.install("qemu-img")
@@ -72,8 +84,7 @@ async def libvirt_hypervisor(
     await netns.ensure(name)
     for arguments in (("tuntap", "add", TAP, "mode", "tap"), ("link", "set", TAP, "up")):
         subprocess.run(["ip", "-n", name, *arguments], check=True)
-    daemon = Libvirtd(root / LIBVIRTD, name)
-    (root / "m").mkdir()
+    daemon = libvirtd_of(root, name, exports)
     await daemon.start(str(uuid.uuid4()))
     hypervisor = LibvirtHypervisor(
         RealEnv(),
@@ -124,17 +135,20 @@ class Exports:
     def start(self) -> None:
         self.processes = []
         for name in self.names:
-            Path(self.socket(name)).unlink(missing_ok=True)
-            command = ["qemu-nbd", "-f", "raw", "-t", "-e2", "-k", self.socket(name), "-x", name]
-            self.processes.append(subprocess.Popen([*command, str(self.root / f"{name}.raw")]))
+            with (
+                sockets.binding(Path(self.socket(name))) as path,
+                socket.socket(socket.AF_UNIX) as listener,
+            ):
+                listener.bind(path)
+                listener.listen()
+                # qemu-nbd receives the listener as it would from systemd.
+                script = 'LISTEN_PID=$$ LISTEN_FDS=1 exec qemu-nbd "$@" 3<&0 </dev/null'
+                options = ["-f", "raw", "-t", "-e2", "-x", name, str(self.root / f"{name}.raw")]
+                command = ["sh", "-c", script, "sh", *options]
+                self.processes.append(subprocess.Popen(command, stdin=listener.fileno()))
 
     def socket(self, name: str) -> str:
-        return str(self.root / f"{name}.sock")
-
-    async def ready(self) -> None:
-        sockets = [Path(self.socket(image_path.stem)) for image_path in self.root.glob("?.raw")]
-        while not all(path.exists() for path in sockets):
-            await asyncio.sleep(0.01)
+        return str(self.root / "nbd" / f"{name}.sock")
 
     def disk(self, name: str, device: str, boot: int = -1) -> Disk:
         attachment = f"{ord(name):08d}-1111-4111-8111-111111111111"
@@ -157,7 +171,6 @@ def test_guest_boots_with_uefi_and_legacy_hardware(tmp_path: Path) -> None:
     async def work() -> None:
         async with asyncio.timeout(120), libvirt_hypervisor(tmp_path) as hypervisor:
             exports = Exports(tmp_path, "abc")
-            await exports.ready()
             disks = [
                 replace(exports.disk(name, device), bus=bus)
                 for name, device, bus in (
@@ -197,7 +210,6 @@ def test_disks_survive_a_restart_of_their_server(tmp_path: Path) -> None:
     async def work() -> None:
         async with asyncio.timeout(120), libvirt_hypervisor(tmp_path) as hypervisor:
             exports = Exports(tmp_path, "abcd")
-            await exports.ready()
             booted = (exports.disk("a", "vda", 0), replace(exports.disk("b", "sda"), bus="scsi"))
             cdrom = replace(exports.disk("c", "hda"), bus="ide", kind="cdrom")
             plugged = exports.disk("d", "vdb")
@@ -211,7 +223,6 @@ def test_disks_survive_a_restart_of_their_server(tmp_path: Path) -> None:
                     await asyncio.to_thread(write_through_guest_disk, hypervisor, disk, byte)
                     stored = (tmp_path / f"{disk.export}.raw").read_bytes()
                     assert stored[512:1024] == bytes([byte]) * 512, disk.device
-                await exports.ready()
                 await hypervisor.suspend(SERVER)
                 await hypervisor.resume(SERVER)
             await hypervisor.destroy(SERVER)
@@ -225,7 +236,6 @@ def test_guest_lifecycle(on_hypervisor: Callable[[Body], None]) -> None:
 
     async def work(hypervisor: Hypervisor, root: Path) -> None:
         exports = Exports(root, "ab")
-        await exports.ready()
         first, second = exports.disk("a", "vda", 0), exports.disk("b", "vdb")
         interface = Interface(PORT, "fa:16:3e:00:00:01", TAP, 1450)
         drive = {"openstack/latest/meta_data.json": base64.b64encode(b"{}").decode()}
@@ -327,7 +337,6 @@ def test_conflicting_devices_are_rejected(on_hypervisor: Callable[[Body], None])
 
     async def work(hypervisor: Hypervisor, root: Path) -> None:
         exports = Exports(root, "ab")
-        await exports.ready()
         first, second = exports.disk("a", "vda", 0), exports.disk("b", "vdb")
         same_device, second_boot_disk = exports.disk("b", "vda"), exports.disk("b", "vdb", 0)
         for conflicting in (same_device, second_boot_disk):
@@ -361,12 +370,13 @@ def test_resume_uses_new_disk_socket_path(
 
     async def work(hypervisor: Hypervisor, root: Path) -> None:
         exports = Exports(root, "a")
-        await exports.ready()
         disk = exports.disk("a", "vda", 0)
         await hypervisor.define(Domain(SERVER, "instance-1", 64, 1, (disk,)))
         await hypervisor.start(SERVER)
         await hypervisor.suspend(SERVER)
-        moved = Path(disk.unix_socket).rename(root / "moved.sock")
+        moved = root / "nbd" / "moved.sock"
+        Path(disk.unix_socket).with_suffix(".d").rename(moved.with_suffix(".d"))
+        moved.symlink_to("moved.d/socket")
         await hypervisor.resume(SERVER, [replace(disk, unix_socket=str(moved))])
         assert (await observed_state(hypervisor)).power == RUNNING
         exports.close()
@@ -381,7 +391,6 @@ def test_paused_guest_keeps_its_devices(
 
     async def work(hypervisor: Hypervisor, root: Path) -> None:
         exports = Exports(root, "ab")
-        await exports.ready()
         disks = (exports.disk("a", "vda", 0), exports.disk("b", "vdb"))
         await hypervisor.define(Domain(SERVER, "instance-1", 64, 1, disks))
         for operation in (

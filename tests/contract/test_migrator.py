@@ -69,8 +69,8 @@ async def libvirt_hosts(root: Path) -> AsyncIterator[Hosts]:
     alpha = create_primary(root / "a")
     nodes = alpha, add_node(alpha, root / "b", "beta")
     async with (
-        libvirt_hypervisor(root / "a", is_clustered=True) as source,
-        libvirt_hypervisor(root / "b", is_clustered=True) as target,
+        libvirt_hypervisor(root / "a", is_clustered=True, exports=root) as source,
+        libvirt_hypervisor(root / "b", is_clustered=True, exports=root) as target,
     ):
         for hypervisor, node in zip((source, target), nodes, strict=True):
             assert isinstance(hypervisor, LibvirtHypervisor)
@@ -99,7 +99,6 @@ def on_hosts(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Body],
         async def body() -> None:
             async with asyncio.timeout(180), request.param(tmp_path) as hosts:
                 with contextlib.closing(Exports(tmp_path, "ab")) as exports:
-                    await exports.ready()
                     await work(hosts, exports)
 
         asyncio.run(body())

@@ -12,12 +12,18 @@ import pytest
 
 from computed.agent.guest_files import last_bytes
 from computed.agent.libvirt_driver import LOG_BYTES
-from computed.agent.libvirtd import LOG_BACKUPS, LOG_BYTES_MAX, Libvirtd, rotated_logs
+from computed.agent.libvirtd import LOG_BACKUPS, LOG_BYTES_MAX, rotated_logs
 from computed.contract import Domain
 from core.real import RealEnv
 from networkd.agent.dnsmasq import LOG_BYTES_MAX as DNSMASQ_LOG_BYTES_MAX
 from networkd.agent.dnsmasq import Dnsmasqs
-from tests.contract.test_hypervisor import LIBVIRTD, SERVER, Exports, libvirt_hypervisor
+from tests.contract.test_hypervisor import (
+    LIBVIRTD,
+    SERVER,
+    Exports,
+    libvirt_hypervisor,
+    libvirtd_of,
+)
 
 # 16-bit code that writes a memory segment to the first serial port in an endless loop.
 NOISE = bytes.fromhex("fa31c08ed8baf803fcbe007cb90040f36eebf6").ljust(510, b"A") + b"\x55\xaa"
@@ -60,7 +66,7 @@ def test_libvirtd_of_older_version_is_replaced(tmp_path: Path) -> None:
     async def body() -> None:
         directory = tmp_path / LIBVIRTD
         async with asyncio.timeout(100), libvirt_hypervisor(tmp_path) as hypervisor:
-            daemon, uuid = Libvirtd(directory, ""), host_uuid(directory)
+            daemon, uuid = libvirtd_of(tmp_path), host_uuid(directory)
             first = daemon.pid()
             await daemon.start(uuid)
             assert daemon.pid() == first
@@ -85,7 +91,6 @@ def test_guest_that_writes_forever_does_not_fill_disk(tmp_path: Path) -> None:
         exports = Exports(tmp_path, "a")
         with (tmp_path / "a.raw").open("r+b") as disk:
             disk.write(NOISE)
-        await exports.ready()
         async with asyncio.timeout(150), libvirt_hypervisor(tmp_path) as hypervisor:
             domain = Domain(
                 SERVER, "noisy", memory_mb=64, vcpus=1, disks=(exports.disk("a", "vda", 0),)
@@ -107,7 +112,7 @@ def test_guest_that_writes_forever_does_not_fill_disk(tmp_path: Path) -> None:
             )
             await hypervisor.destroy(SERVER)
             assert not list(log.parent.glob(f"{SERVER}.log*"))
-            daemon = Libvirtd(tmp_path / LIBVIRTD, "")
+            daemon = libvirtd_of(tmp_path)
             pid = int((tmp_path / LIBVIRTD / "virtlogd.pid").read_text())
             os.kill(pid, signal.SIGKILL)
             while Path(f"/proc/{pid}/exe").exists():
@@ -127,7 +132,7 @@ def test_libvirtd_without_virtlogd_is_restarted(tmp_path: Path) -> None:
 
     async def body() -> None:
         async with libvirt_hypervisor(tmp_path):
-            daemon = Libvirtd(tmp_path / LIBVIRTD, "")
+            daemon = libvirtd_of(tmp_path)
             before, etc = daemon.pid(), tmp_path / LIBVIRTD / "etc"
             logger = int((tmp_path / LIBVIRTD / "virtlogd.pid").read_text())
             os.kill(logger, signal.SIGKILL)

@@ -99,8 +99,9 @@ TARGETS = {
         "security/test_guest_logs.py system/test_power_cut.py system/test_servers.py",
     ),
     "guests-hosts": Target(
-        "Real guests: evacuation, joining nodes, metering",
-        "system/test_growth.py system/test_hosts.py system/test_metering.py",
+        "Real guests: evacuation, joining nodes, metering, containment",
+        """system/test_growth.py system/test_hosts.py system/test_metering.py
+        security/test_guest_containment.py""",
     ),
     "guests-evacuation": Target(
         "Real guests: automatic evacuation, stale hosts, `node drain`", "system/test_evacuation.py"

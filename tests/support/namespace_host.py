@@ -23,7 +23,16 @@ import msgspec
 from computed.agent import acceleration, cleanup
 from computed.agent import main as agent_main
 from computed.agent.fake_hypervisor import FakeHypervisor
-from computed.contract import CRASHED, RUNNING, STOPPED, Capacity, Disk, Domain, Observed
+from computed.contract import (
+    CRASHED,
+    RUNNING,
+    STOPPED,
+    Capacity,
+    Disk,
+    Domain,
+    HostProblems,
+    Observed,
+)
 from core.errors import NotFound, Refused
 from core.installation import Installation
 from core.real import RealEnv
@@ -154,6 +163,9 @@ class NamespaceHypervisor:
 
     async def resize_disk(self, server_id: str, disk: Disk) -> None:
         self._signal(server_id, signal.SIGUSR1)
+
+    def problems(self) -> HostProblems:
+        return HostProblems()
 
     async def console_log(self, server_id: str) -> bytes:
         return self._guest(server_id).with_suffix(".log").read_bytes()[-(1 << 20) :]

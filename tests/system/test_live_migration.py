@@ -11,6 +11,7 @@ import json
 import select
 import socket
 import struct
+import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -20,6 +21,7 @@ from typing import Any
 import pytest
 
 from computed.agent import libvirt_loader
+from computed.agent.domain_xml import guest_user
 from computed.agent.libvirtd import Libvirtd
 from networkd.agent.netns import call_in_namespace
 from tests.support.running_cloud import RunningCloud, kill
@@ -240,6 +242,8 @@ def test_guest_moves_there_and_back_within_a_second_of_silence(guest: Guest) -> 
             assert len(exports) == (2 if name == target else 0)
         log = guest.lab.api("POST", f"{guest.path}/action", {"os-getConsoleOutput": {}})
         assert "metadata from drive" in log["output"]
+        users = subprocess.check_output(["pgrep", "-c", "-U", str(guest_user(guest.id)), "qemu"])
+        assert int(users) == 1
     assert guest.ssh("echo 3 >/proc/sys/vm/drop_caches; md5sum /dev/sr0") == drive_digest
 
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import random
+import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -116,6 +118,30 @@ def test_guest_keeps_its_disks_when_the_block_daemon_is_killed(
             await demo.remove()
 
     asyncio.run(work())
+
+
+@pytest.mark.long
+def test_hung_guest_is_reported_and_its_host_keeps_working(cloud: RunningCloud) -> None:
+    def create(name: str) -> str:
+        options = ("--image", "guest", "--flavor", "tiny", "--network", "private", "--wait")
+        server = openstack_json(cloud, "server", "create", *options, name)
+        assert isinstance(server, dict)
+        return str(server["id"])
+
+    def is_reported() -> bool:
+        result = cloud.run("ringstack", "doctor", "--data", str(cloud.data), check=False)
+        return result.returncode == 1 and f"server {hung}: its QEMU" in result.stdout
+
+    hung = create("hung")
+    pid = subprocess.check_output(["pgrep", "-f", f"qemu-system.*-uuid {hung}"])
+    os.kill(int(pid), signal.SIGSTOP)
+    wait_until(is_reported, GUEST_TIMEOUT_S)
+    other = create("other")
+    cloud.run("openstack", "server", "reboot", "--hard", "--wait", hung)
+    assert host_is_up(cloud)
+    assert not is_reported()
+    cloud.run("openstack", "server", "delete", "--wait", hung, other)
+    wait_until(lambda: taps(cloud) == [] and guest_logs(cloud) == [])
 
 
 @pytest.mark.parametrize(

@@ -12,11 +12,10 @@ import pytest
 from computed.agent import libvirt_loader
 from computed.agent.domain_xml import HostSettings
 from computed.agent.libvirt_driver import (
-    SLOW_CALL_THREADS,
     LibvirtHypervisor,
     connect_console,
 )
-from computed.agent.libvirt_session import THREADS
+from computed.agent.libvirt_session import GUEST_CALLS_MAX
 from computed.contract import Capacity
 from core.errors import NotFound, Unavailable
 from core.real import RealEnv
@@ -53,10 +52,12 @@ def test_host_reports_status_while_guest_calls_block(tmp_path: Path) -> None:
     async def work() -> None:
         settings, release = HostSettings("test", str(tmp_path)), threading.Event()
         hypervisor = LibvirtHypervisor(RealEnv(), "test:///default", settings, CAPACITY)
-        executors = [None] * THREADS + [hypervisor._slow_call_pool] * SLOW_CALL_THREADS
-        waiting = [
-            asyncio.create_task(hypervisor._run(release.wait, executor)) for executor in executors
-        ]
+        [server_id] = await hypervisor.observe()
+        calls = (
+            hypervisor._on_guest(server_id, lambda _: release.wait())
+            for _ in range(8 * GUEST_CALLS_MAX)
+        )
+        waiting = list(map(asyncio.create_task, calls))
         await asyncio.sleep(0)
         try:
             async with asyncio.timeout(60):
@@ -72,7 +73,9 @@ def test_host_reports_status_while_guest_calls_block(tmp_path: Path) -> None:
 
 @needs_libvirt
 @pytest.mark.parametrize("gone", [True, False])
-def test_unreadable_domain_is_not_reported_as_missing(*, gone: bool) -> None:
+def test_unreadable_domain_is_not_reported_as_missing(
+    monkeypatch: pytest.MonkeyPatch, *, gone: bool
+) -> None:
     """A libvirtd exit during a poll must not make the domain look missing.
 
     Callers may be waiting for it to power off.
@@ -97,7 +100,7 @@ def test_unreadable_domain_is_not_reported_as_missing(*, gone: bool) -> None:
 
     async def work() -> None:
         hypervisor = LibvirtHypervisor(RealEnv(), "", HostSettings("", ""), CAPACITY)
-        hypervisor._session._connection = Connection()
+        monkeypatch.setattr(libvirt, "open", lambda _: Connection())
         try:
             if gone:
                 assert await hypervisor.observe() == {}
@@ -111,7 +114,7 @@ def test_unreadable_domain_is_not_reported_as_missing(*, gone: bool) -> None:
 
 
 @needs_libvirt
-def test_resume_wakes_a_guest_that_suspended_itself() -> None:
+def test_resume_wakes_a_guest_that_suspended_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     """The guest's memory is intact, so it needs a wake-up instead of a start."""
     libvirt = libvirt_loader.load()
     woken: list[str] = []
@@ -138,7 +141,7 @@ def test_resume_wakes_a_guest_that_suspended_itself() -> None:
 
     async def work() -> None:
         hypervisor = LibvirtHypervisor(RealEnv(), "", HostSettings("", ""), CAPACITY)
-        hypervisor._session._connection = Connection()
+        monkeypatch.setattr(libvirt, "open", lambda _: Connection())
         await hypervisor.resume("s1")
         hypervisor.close()
 

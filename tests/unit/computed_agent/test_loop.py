@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
 import pytest
 
-from computed.agent.loop import HEARTBEAT_S, CommandLog
+from computed.agent.loop import HEARTBEAT_S, OBSERVE_DELAY_S_MAX, CommandLog
 from computed.contract import RUNNING, STOPPED
 from core.errors import Unavailable
 from tests.support.agent_harness import AgentHarness
@@ -100,3 +101,19 @@ def test_commands_of_deleted_servers_are_purged(tmp_path: Path) -> None:
     assert CommandLog(tmp_path / "orders.json").done == {"a": 3, "b": 1}
     commands.retain_only({"b"})
     assert msgspec.json.decode((tmp_path / "orders.json").read_bytes()) == {"b": 1}
+
+
+def test_heartbeat_continues_for_a_while_if_observation_blocks(
+    site: AgentHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """libvirt lists no guests while it kills one. A libvirtd that stays hung ends the heartbeat."""
+    boot_server(site)
+    monkeypatch.setattr(site.fake, "observe", asyncio.Event().wait)
+    site.wait(2)
+    site.line.reports.clear()
+    site.wait(4 * HEARTBEAT_S)
+    assert len(site.line.reports) == 4
+    site.wait(OBSERVE_DELAY_S_MAX)
+    site.line.reports.clear()
+    site.wait(2 * HEARTBEAT_S)
+    assert site.line.reports == []
