@@ -4,9 +4,10 @@ All such processes are started here.
 
 A sandboxed command has no network, sees no other process, runs as the unprivileged user 65534 and
 has only two environment variables. Its memory, CPU time, file size and run time are limited. Files
-are passed only as open descriptors, so a path in the input leads nowhere.
+are passed only as open descriptors, so a path in the input leads nowhere. Without root, the
+command keeps the cloud's user, so Landlock denies it that user's files (see `landlock`).
 
-If the kernel denies namespaces, they are omitted. The resource limits always apply.
+If the kernel denies namespaces or Landlock, they are omitted. The resource limits always apply.
 """
 
 from __future__ import annotations
@@ -17,10 +18,12 @@ import functools
 import os
 import shutil
 import signal
+import sys
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from core.errors import NotFound, Unavailable
+from core.runtime import landlock
 
 OUTPUT_BYTES_MAX = 64 << 10
 NOBODY = 65_534
@@ -68,8 +71,10 @@ def namespace_prefix(*, root: bool) -> tuple[str, ...]:
     return command if status == 0 else ()
 
 
-def sandbox_prefix(resource_limits: ResourceLimits, *, root: bool) -> list[str]:
-    """Return the command prefix that runs a command in the sandbox."""
+def sandbox_prefix(
+    resource_limits: ResourceLimits, files: Sequence[int] = (), *, root: bool
+) -> list[str]:
+    """Return the command prefix that runs a command in the sandbox, with the open `files`."""
     limits = [
         find_tool("prlimit"),
         f"--as={resource_limits.memory_bytes}",
@@ -80,7 +85,8 @@ def sandbox_prefix(resource_limits: ResourceLimits, *, root: bool) -> list[str]:
         "--",
     ]
     if not root:
-        return [*namespace_prefix(root=root), *limits]
+        launcher = [sys.executable, "-I", "-S", landlock.__file__, ",".join(map(str, files))]
+        return [*namespace_prefix(root=root), *launcher, *limits]
     drop_privileges = [
         find_tool("setpriv"),
         f"--reuid={NOBODY}",
@@ -103,7 +109,7 @@ async def run(
         Unavailable: The process cannot be started.
     """
     full = [
-        *sandbox_prefix(resource_limits, root=os.geteuid() == 0),
+        *sandbox_prefix(resource_limits, files, root=os.geteuid() == 0),
         find_tool(command[0]),
         *command[1:],
     ]
