@@ -11,13 +11,14 @@ from collections.abc import Iterator, Mapping
 from ipaddress import ip_address
 from typing import TypeVar
 
+from balancerd import l7_normalization
 from balancerd.contract import Balancer, Listener, Member, Monitor, Policy, Pool, Rule
+from balancerd.l7_normalization import DECODED, RESOLVED
 from networkd.plan import names, values
 
 T = TypeVar("T")
 
-USER = "haproxy"
-CONFIG, SOCKET, SERVER_STATE, CHROOT = "haproxy.cfg", "socket", "servers", "empty"
+CONFIG, SOCKET, SERVER_STATE = "haproxy.cfg", "run/socket", "servers"
 # A proxied connection takes two of the project's 32,768 connection tracking entries.
 CONNECTIONS_MAX = 16_000
 TIMEOUT_MS_MAX = 2**31 - 1
@@ -39,14 +40,20 @@ MATCHES = {
     "CONTAINS": "sub",
     "REGEX": "reg",
 }
-# A rule matches if any sample matches. `{}` stands for the rule's key.
+# A rule matches if any sample matches. `{key}` stands for the rule's key, and `{path}` for a
+# reading of the path (see `l7_normalization`).
 SAMPLES = {
-    "HOST_NAME": ("req.hdr(host) -i", "req.hdr(host),field(1,:) -i"),
-    "PATH": ("path",),
-    "FILE_TYPE": ("path,regsub(^.*[.],)",),
-    "HEADER": ("req.hdr({})", "req.fhdr({})"),
-    "COOKIE": ("req.cook({})",),
+    "HOST_NAME": (
+        "req.hdr(host) -i",
+        "req.hdr(host),regsub([.]+:,:) -i",
+        "req.hdr(host),field(1,:),rtrim(.) -i",
+    ),
+    "PATH": ("{path}",),
+    "FILE_TYPE": ("{path},rtrim(/),field(-1,.)",),
+    "HEADER": ("req.hdr({key})", "req.fhdr({key})"),
+    "COOKIE": ("req.cook({key})",),
 }
+PATH_TYPES = frozenset({"PATH", "FILE_TYPE"})
 HEADERS = {
     "x-forwarded-for": "option forwardfor",
     "x-forwarded-port": "http-request set-header X-Forwarded-Port %[dst_port]",
@@ -105,9 +112,6 @@ def render(balancer: Balancer, directory: str, threads: int = 1) -> dict[str, st
     sections = [
         [
             "global",
-            f"user {USER}",
-            f"group {USER}",
-            f"chroot {directory}/{CHROOT}",
             f"stats socket {directory}/{SOCKET} mode 600 level operator expose-fd listeners",
             f"server-state-file {directory}/{SERVER_STATE}",
             f"maxconn {CONNECTIONS_MAX}",
@@ -199,12 +203,21 @@ def _policies(policies: list[Policy], backends: Mapping[str, str]) -> Iterator[s
     HAProxy runs all `http-request` rules before any `use_backend` rule, so a variable records the
     first match.
     """
+    types = {rule.type for policy in policies for rule in policy.rules}
+    if "HOST_NAME" in types:
+        yield from l7_normalization.host_checks(word)
+    if types & PATH_TYPES:
+        yield from l7_normalization.path_variables(word)
     for number, policy in enumerate(policies):
-        condition = "!{ var(txn.policy) -m found }"
-        for at, rule in enumerate(policy.rules):
-            yield from (f"acl rule{number}.{at} {match}" for match in _matches(rule))
-            condition += f" {'!' * rule.invert}rule{number}.{at}"
-        yield f"http-request set-var(txn.policy) int({number}) if {condition}"
+        # A member may not resolve `/admin/../x`, so either reading of a path can reject it.
+        rejects_path = policy.action == "REJECT" and PATH_TYPES & {r.type for r in policy.rules}
+        for reading in (RESOLVED, DECODED) if rejects_path else (RESOLVED,):
+            condition = "!{ var(txn.policy) -m found }"
+            for at, rule in enumerate(policy.rules):
+                name = f"rule{number}.{at}.{reading}"
+                yield from (f"acl {name} {match}" for match in _matches(rule, reading))
+                condition += f" {'!' * rule.invert}{name}"
+            yield f"http-request set-var(txn.policy) int({number}) if {condition}"
     routes = []
     for number, policy in enumerate(policies):
         condition = f"if {{ var(txn.policy) -m int {number} }}"
@@ -222,15 +235,22 @@ def _policies(policies: list[Policy], backends: Mapping[str, str]) -> Iterator[s
                 yield f"http-request deny deny_status 503 {condition}"
             case _:
                 raise ValueError(f"{policy.action[:80]!r} is not a supported L7 action")
+    if types & PATH_TYPES:
+        yield from l7_normalization.ambiguous_path_checks(word)
     yield from routes
 
 
-def _matches(rule: Rule) -> Iterator[str]:
+def _matches(rule: Rule, reading: str) -> Iterator[str]:
     method, value = _choose(MATCHES, rule.compare_type), rule.value
     if rule.type == "FILE_TYPE" and method == "str":
         value = value.removeprefix(".") or value
+    if rule.type == "HOST_NAME" and method in {"str", "end"}:
+        value = value.removesuffix(".") or value
+    path = ""
+    if rule.type in PATH_TYPES:
+        path, value = l7_normalization.path_match(value, reading, is_regex=method == "reg")
     for sample in _choose(SAMPLES, rule.type):
-        fetch = sample.format(_argument(rule.key)) if "{}" in sample else sample
+        fetch = sample.format(path=path, key=_argument(rule.key) if "{key}" in sample else "")
         yield f"{fetch} -m {method} -- {word(value)}"  # After `--`, a pattern is never a flag.
 
 

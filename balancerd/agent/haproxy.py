@@ -1,8 +1,10 @@
 """The HAProxy processes of one load balancer.
 
 HAProxy is an independent daemon, so it keeps serving while the agent is down. A directory under
-`/run`, which only root can read, holds its files and the `Record` from which the next agent
-continues. HAProxy reads the files as root, and then enters an empty chroot and drops root.
+`/run` holds its files and the `Record` from which the next agent continues.
+
+HAProxy never runs as root. Each load balancer has its own user, and a root directory that holds
+only the system's programs and the load balancer's files.
 """
 
 from __future__ import annotations
@@ -11,7 +13,6 @@ import asyncio
 import contextlib
 import csv
 import os
-import pwd
 import re
 import shutil
 import signal
@@ -22,21 +23,52 @@ from pathlib import Path
 import msgspec
 
 from balancerd.contract import DRAINING, ERROR, ONLINE, Balancer, Counters
-from balancerd.haproxy_config import CHROOT, CONFIG, SERVER_STATE, SOCKET, USER, render
+from balancerd.haproxy_config import CONFIG, SERVER_STATE, SOCKET, render
 from core.env import Env
 from core.errors import Unavailable
 from core.runtime import command
+from core.runtime.private_users import BALANCER_USERS, private_user
+from core.runtime.socket_owner import check_listener
 from networkd.agent import netns
 from networkd.plan import names, values
 
 ROOT = Path("/run/ringstack")
-RECORD, PID = "record", "pid"
+RECORD, PID, CHROOT = "record", "pid", "empty"
 MEMORY_MIB, THREADS_MAX = 1024, 4
 DRAINING_MAX = 16  # Old processes that may still serve connections after reloads.
 QUERY_TIMEOUT_S, STOP_POLL_S = 2.0, 0.01
+HUNG_S = 30.0  # A process that has not answered for this long is replaced.
+PID_BYTES_MAX = 16
 STATE_COLUMNS = 20  # Later columns of a server's state would override its monitor's address.
 SYNCHRONIZED = 0b11  # The flags of a `peers` section that has finished its initial exchange.
 COLUMNS = ("scur", "bin", "bout", "ereq", "stot")  # In the order of the fields of `Counters`.
+# $1 is the load balancer's directory, $2 its user, and the rest is the command. The script first
+# unmounts the host's other file systems, because its mount namespace would keep them busy.
+START_SCRIPT = f"""
+set -eu
+umask 022
+directory=$1 user=$2
+shift 2
+while read -r source place kind rest; do
+  case "$place" in /|/usr|/run|/proc*|/sys*|/dev*) continue;; esac
+  case "$directory/" in "$place"/*) continue;; esac
+  case "$source:$kind" in /dev/*|*:fuse*) umount -l "$place" 2>/dev/null || true;; esac
+done </proc/self/mounts
+mount -t tmpfs -o mode=755 root "$directory/{CHROOT}"
+cd "$directory/{CHROOT}"
+mkdir -p dev ".$directory"
+cp -a /dev/null /dev/urandom dev
+mount --bind "$directory" ".$directory"
+for place in /usr /bin /sbin /lib /lib64; do
+  if [ -L $place ]; then cp -a $place .
+  elif [ -d $place ]; then mkdir .$place; mount --bind $place .$place
+  fi
+done
+# Only root can raise this limit. If that is denied, HAProxy accepts fewer connections.
+[ "$(ulimit -Hn)" -ge 65536 ] || ulimit -n 65536 2>/dev/null || true
+echo 0 >/proc/sys/net/ipv4/ip_unprivileged_port_start  # For this network namespace, also for IPv6.
+exec chroot . setpriv --reuid="$user" --regid="$user" --clear-groups --no-new-privs -- "$@"
+"""
 
 
 class Record(msgspec.Struct):
@@ -60,9 +92,8 @@ class Record(msgspec.Struct):
 
 def missing_prerequisite() -> str:
     """Return the reason why this machine cannot run HAProxy, or ""."""
-    with contextlib.suppress(KeyError):
-        if shutil.which("haproxy", path=command.PATH) and pwd.getpwnam(USER):
-            return ""
+    if shutil.which("haproxy", path=command.PATH):
+        return ""
     return "HAProxy is not installed (Debian package haproxy)"
 
 
@@ -84,14 +115,18 @@ class HaProxy:
         self._env = env
         self.space = names.balancer_namespace(host_space, balancer_id)
         self._directory = root_of(host_space) / values.identifier(balancer_id)
+        self.user = private_user(BALANCER_USERS, balancer_id)
+        self._silent_since_s: float | None = None  # The time of the first unanswered query.
         self.record = Record()
         with contextlib.suppress(FileNotFoundError):
             self.record = msgspec.json.decode((self._directory / RECORD).read_bytes(), type=Record)
         self.health: dict[str, str] = {}  # By member ID.
 
-    def _write(self, name: str, data: bytes) -> None:
+    def _write(self, name: str, data: bytes, owner: int = 0) -> None:
         temporary = self._directory / ".new"
+        temporary.unlink(missing_ok=True)
         temporary.touch(0o600)
+        os.chown(temporary, owner, owner)
         temporary.write_bytes(data)
         temporary.replace(self._directory / name)
 
@@ -111,7 +146,8 @@ class HaProxy:
     def pid(self) -> int:
         """Return the PID of the process that accepts connections, or 0."""
         with contextlib.suppress(FileNotFoundError, ValueError):
-            pid = int((self._directory / PID).read_text())
+            with (self._directory / PID).open("rb") as file:
+                pid = int(file.read(PID_BYTES_MAX))
             return pid if self._is_running(pid) else 0
         return 0
 
@@ -123,11 +159,17 @@ class HaProxy:
         return await self._env.offload(lambda: netns.call_in_namespace(self.space, read))
 
     async def has_failed(self) -> bool:
-        """Return True if HAProxy has exited, or if its namespace or interface was replaced."""
+        """Return True if HAProxy does not serve, or if its namespace or interface was replaced."""
         balancer = self.record.balancer
         if balancer is None or not balancer.listeners:
             return False
-        return not self.pid() or await self._attachment(balancer) != self.record.attachment
+        return not self._is_serving() or await self._attachment(balancer) != self.record.attachment
+
+    def _is_serving(self) -> bool:
+        """Return False if HAProxy has exited or hangs, or if an earlier release has started it."""
+        since_s = self._silent_since_s
+        is_hung = since_s is not None and asyncio.get_running_loop().time() - since_s >= HUNG_S
+        return bool(self.pid()) and not is_hung and os.path.lexists(self._directory / SOCKET)
 
     async def would_lose_sessions(self) -> bool:
         """Return True if a reload would now discard entries for session persistence.
@@ -152,9 +194,7 @@ class HaProxy:
         record, attachment = self.record, await self._attachment(balancer)
         threads = min(len(os.sched_getaffinity(0)), THREADS_MAX)
         files = render(balancer, str(self._directory), threads)
-        self._directory.parent.parent.mkdir(exist_ok=True, mode=0o755)
-        for directory in (self._directory.parent, self._directory, self._directory / CHROOT):
-            directory.mkdir(exist_ok=True, mode=0o700)
+        self._create_directories()
         before = record.balancer
         if before and (before.failovers, record.attachment) != (balancer.failovers, attachment):
             await self._stop()
@@ -162,10 +202,25 @@ class HaProxy:
             key: record.counters.get(key, stored) for key, stored in balancer.counters.items()
         }
         is_current = before and files == render(before, str(self._directory), threads)
-        if not (is_current and self.pid()):
+        if not (is_current and self._is_serving()):
             await self._replace_process(balancer, files)
         record.balancer, record.attachment = balancer, attachment
         self._save()
+
+    def _create_directories(self) -> None:
+        """Create the directories. HAProxy can create files only in that of its socket."""
+        sockets = (self._directory / SOCKET).parent
+        self._directory.parent.parent.mkdir(exist_ok=True, mode=0o755)
+        for directory in (
+            self._directory.parent,
+            self._directory,
+            self._directory / CHROOT,
+            sockets,
+        ):
+            directory.mkdir(exist_ok=True, mode=0o700)
+        os.chown(self._directory, 0, self.user)
+        self._directory.chmod(0o710)
+        os.chown(sockets, self.user, self.user)
 
     async def _replace_process(self, balancer: Balancer, files: dict[str, str]) -> None:
         record, pid = self.record, self.pid()
@@ -183,17 +238,21 @@ class HaProxy:
             path.unlink()
         if balancer.listeners:
             for name, text in (files | {SERVER_STATE: state}).items():
-                self._write(name, text.encode())
+                self._write(name, text.encode(), self.user)
+            (self._directory / PID).touch(0o600)
+            os.chown(self._directory / PID, self.user, self.user)
             options = ["-f", str(self._directory / CONFIG), "-p", str(self._directory / PID)]
             options += ["-D", "-m", str(MEMORY_MIB), *handover]
             # If the host runs out of memory, the kernel ends HAProxy before guests and daemons.
-            program = "choom", "-n", "1000", "--", "haproxy"
+            program = ["choom", "-n", "1000", "--", "unshare", "--mount", "sh", "-c", START_SCRIPT]
+            program += ["start", str(self._directory), str(self.user), "haproxy"]
             arguments = netns.command_in_namespace(self.space, *program, *options)
             result = await self._env.offload(lambda: _start_daemon(*arguments))
             if result.status:
                 alerts = [line for line in result.errors.splitlines() if "[ALERT]" in line]
                 reason = " ".join(line.partition(" : ")[2] for line in alerts) or result.errors
                 raise Unavailable("HaProxy", reason.replace(f"{self._directory}/", ""))
+            self._silent_since_s = None
         else:
             self._signal(pid, signal.SIGUSR1)  # Existing connections continue.
             (self._directory / PID).unlink(missing_ok=True)
@@ -204,6 +263,7 @@ class HaProxy:
         async with asyncio.timeout(QUERY_TIMEOUT_S):
             reader, writer = await asyncio.open_unix_connection(self._directory / SOCKET)
             with contextlib.closing(writer):
+                check_listener(writer, self.user)
                 writer.write(f"{text}\n".encode())
                 # Statistics include the reason phrase of a member's response, which is any bytes.
                 return re.sub(rb"[^\n -~]", b"?", await reader.read()).decode()
@@ -211,7 +271,9 @@ class HaProxy:
     async def observe(self) -> None:
         """Update `health` and the statistics. Raise OSError if HAProxy does not answer."""
         record, pid = self.record, self.pid()
+        self._silent_since_s = self._silent_since_s or asyncio.get_running_loop().time()
         lines = (await self._query("show stat -1 5 -1")).splitlines() if pid else []
+        self._silent_since_s = None
         if pid and lines[-1:] != [""]:
             raise ConnectionResetError("the statistics are incomplete")
         before = record.counters

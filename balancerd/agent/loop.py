@@ -49,6 +49,7 @@ class Balancers:
         self._reported_problem: str | None = None
         self._has_news = asyncio.Event()
         self._restarts = 0
+        self._busy: set[str] = set()  # The load balancers with a reconcile task.
 
     async def run_forever(self) -> None:
         """Poll, reconcile and report in separate tasks, so that an API outage delays no restart."""
@@ -58,7 +59,7 @@ class Balancers:
             while True:
                 mark = self._wake.mark
                 if plan := self._agent.loop.applied:
-                    await self._reconcile(plan)
+                    self._reconcile(plan, tasks)
                 await self._wake.wait(CHECK_S if self._running else IDLE_CHECK_S, mark)
 
     async def _call(self, method: str, path: str, body: object = None, wait_s: int = 0) -> bytes:
@@ -94,11 +95,13 @@ class Balancers:
                 await asyncio.sleep(delay_s)
                 delay_s = min(delay_s * 2, RETRY_MAX_S)
 
-    async def _reconcile(self, plan: Plan) -> None:
+    def _reconcile(self, plan: Plan, tasks: asyncio.TaskGroup) -> None:
         for key in self._desired.keys() - self._running.keys():
             self._running[key] = HaProxy(self._agent.env, self._agent.host_space, key)
-        # Concurrently, so that the timeouts of one project's busy processes do not add up.
-        await asyncio.gather(*(self._reconcile_or_remove(key, plan) for key in self._running))
+        # Each has its own task, so that one project's hung process delays no other.
+        for key in self._running.keys() - self._busy:
+            self._busy.add(key)
+            tasks.create_task(self._reconcile_or_remove(key, plan))
         self._update_metrics()
 
     async def _reconcile_or_remove(self, key: str, plan: Plan) -> None:
@@ -112,6 +115,8 @@ class Balancers:
                     by_id.pop(key, None)
         except Exception:  # One load balancer must not stop the host's network agent.
             log.exception("load balancer %s: failed to reconcile", key)
+        finally:
+            self._busy.remove(key)
 
     async def _reconcile_one(self, key: str, process: HaProxy, plan: Plan) -> None:
         now, desired = asyncio.get_running_loop().time(), self._desired.get(key)

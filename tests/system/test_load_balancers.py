@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import pwd
 import signal
 import ssl
 import statistics
@@ -17,6 +16,7 @@ import pytest
 from balancerd.agent.haproxy import root_of
 from core.errors import Conflict
 from core.runtime.netns import list_namespaces
+from core.runtime.private_users import BALANCER_USERS, private_user
 from networkd.plan import names
 from tests.support.balancer_lab import (
     LBAAS,
@@ -123,9 +123,10 @@ def test_tls_termination_and_protocols(lab: BalancerLab) -> None:
 
     node = node_of(lab, balancer)
     process = Path(f"/proc/{haproxy_pid(node, balancer['id'])}")
-    assert f"Uid:\t{pwd.getpwnam('haproxy').pw_uid}\t" in (process / "status").read_text()
+    user = private_user(BALANCER_USERS, balancer["id"])
+    assert f"Uid:\t{user}\t" in (process / "status").read_text()
     assert "CapEff:\t0000000000000000" in (process / "status").read_text()
-    assert not list((process / "root").iterdir())
+    assert not {"etc", "root", "tmp", "var"} & {path.name for path in process.glob("root/*")}
     assert all(not path.stat().st_mode & 0o077 for path in root_of(space_of(node)).rglob("*.pem"))
     lab.api("DELETE", f"{LBAAS}/loadbalancers/{balancer['id']}?cascade=true")
     until(lambda: not (root_of(space_of(node)) / balancer["id"]).exists(), "the removal")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 import string
 import subprocess
@@ -77,7 +78,7 @@ def test_statistics_with_any_bytes_are_read(
     monkeypatch.setattr(haproxy, "ROOT", tmp_path)
     monkeypatch.setattr(haproxy.HaProxy, "pid", lambda _: 1)
 
-    async def observe(data: bytes) -> dict[str, str]:
+    async def observe(data: bytes, user: int = os.geteuid()) -> dict[str, str]:
         async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             await reader.readline()
             writer.write(data)
@@ -88,12 +89,15 @@ def test_statistics_with_any_bytes_are_read(
             with monkeypatch.context() as patch:
                 patch.setattr(asyncio, "open_unix_connection", lambda _: connect(address))
                 process = haproxy.HaProxy(RealEnv(), "host", A)
+                process.user = user
                 await process.observe()
                 return process.health
 
     assert asyncio.run(observe(reply)) == {"member": "ERROR"}
     with pytest.raises(OSError, match="incomplete"):
         asyncio.run(observe(reply[:-8]))
+    with pytest.raises(PermissionError):  # The socket was replaced with a link to another one.
+        asyncio.run(observe(reply, os.geteuid() + 1))
 
 
 def test_private_addresses_do_not_enter_a_shared_network() -> None:
