@@ -177,8 +177,11 @@ class Dnsmasqs:
         """
         faults: dict[str, str] = {}
         for service_id in self._directories() - services.keys():
-            await self.stop(service_id)
-            shutil.rmtree(self._root / service_id, ignore_errors=True)
+            try:
+                await self.stop(service_id)
+                shutil.rmtree(self._root / service_id, ignore_errors=True)
+            except Unavailable as error:
+                faults[service_id] = f"dnsmasq: {error}"
         for service in services.values():
             try:
                 await self._reconcile_service(service, full=full)
@@ -239,21 +242,24 @@ class Dnsmasqs:
                     os.truncate(path, 0)
 
     async def stop(self, service_id: str) -> None:
-        """Stop a process, leaving its leases in the lease file."""
-        pid = find_pid(self._root / service_id)
-        if pid is None:
-            return
-        os.kill(pid, signal.SIGTERM)
-        loop = asyncio.get_running_loop()
-        deadline = loop.time() + STOP_TIMEOUT_S
-        while find_pid(self._root / service_id) == pid:
-            if loop.time() > deadline:
-                os.kill(pid, signal.SIGKILL)
-                deadline += STOP_TIMEOUT_S
-            await asyncio.sleep(POLL_INTERVAL_S)
+        """Stop a process, leaving its leases in the lease file.
+
+        Raises:
+            Unavailable: The process is stuck in the kernel.
+        """
+        directory = self._root / service_id
+        for number in (signal.SIGTERM, signal.SIGKILL):
+            if (pid := find_pid(directory)) is None:
+                return
+            with contextlib.suppress(ProcessLookupError, TimeoutError):
+                os.kill(pid, number)
+                async with asyncio.timeout(STOP_TIMEOUT_S):
+                    while find_pid(directory) == pid:  # noqa: ASYNC110 - not a child process
+                        await asyncio.sleep(POLL_INTERVAL_S)
+        if (pid := find_pid(directory)) is not None:
+            raise Unavailable("Dnsmasq", f"process {pid} does not exit after SIGKILL")
 
     async def stop_all(self) -> None:
         """Stop all processes and delete their files."""
-        for service_id in self._directories():
-            await self.stop(service_id)
+        await asyncio.gather(*map(self.stop, self._directories()))
         shutil.rmtree(self._root, ignore_errors=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import msgspec
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -312,3 +313,15 @@ def test_stop_all_succeeds_with_nothing_to_stop(tmp_path: Path) -> None:
     import asyncio
 
     asyncio.run(stop_all_dnsmasqs(tmp_path))
+
+
+def test_dnsmasq_that_never_exits_is_a_fault_of_its_own_network(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    import asyncio
+
+    (tmp_path / "rs-none" / "stuck").mkdir(parents=True)
+    monkeypatch.setattr("networkd.agent.dnsmasq.STOP_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("networkd.agent.dnsmasq.find_pid", lambda _: 1 << 30)
+    faults = asyncio.run(Dnsmasqs(RealEnv(), "rs-none", tmp_path).reconcile({}))
+    assert faults == {"stuck": f"dnsmasq: process {1 << 30} does not exit after SIGKILL"}
