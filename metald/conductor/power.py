@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
+from collections.abc import Iterator
 
 import sqlalchemy as sa
 
@@ -58,18 +60,36 @@ async def _unlock(service: Service, db: Connection, job: JobRow, changes: Partia
 
 
 async def sync_power_forever(service: Service) -> None:
-    """Query the controllers of all managed nodes once a minute."""
-    while True:
-        await asyncio.sleep(SYNC_INTERVAL_S)
-        try:
-            nodes = await _claim_due_nodes(service)
-            for start in range(0, len(nodes), SYNC_CONCURRENCY):
-                batch = nodes[start : start + SYNC_CONCURRENCY]
-                await asyncio.gather(*(_sync_power(service, node) for node in batch))
-        except (Unavailable, sa.exc.SQLAlchemyError) as error:
-            log.warning("power synchronization is waiting for the database: %s", error)
-        except Exception:
-            log.exception("power synchronization failed")
+    """Query the controllers of all managed nodes once a minute.
+
+    Each node has its own task and at most one query, so a hung controller delays no other.
+    """
+    slots, busy_ids = asyncio.Semaphore(SYNC_CONCURRENCY), set[str]()
+
+    async def sync(node: NodeRow) -> None:
+        with _logging_errors():
+            async with slots:
+                await _sync_power(service, node)
+        busy_ids.remove(node["id"])
+
+    async with asyncio.TaskGroup() as tasks:
+        while True:
+            await asyncio.sleep(SYNC_INTERVAL_S)
+            with _logging_errors():
+                for node in await _claim_due_nodes(service):
+                    if node["id"] not in busy_ids:
+                        busy_ids.add(node["id"])
+                        tasks.create_task(sync(node))
+
+
+@contextlib.contextmanager
+def _logging_errors() -> Iterator[None]:
+    try:
+        yield
+    except (Unavailable, sa.exc.SQLAlchemyError) as error:
+        log.warning("power synchronization is waiting for the database: %s", error)
+    except Exception:
+        log.exception("power synchronization failed")
 
 
 async def _claim_due_nodes(service: Service) -> list[NodeRow]:

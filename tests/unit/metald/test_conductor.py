@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hashlib
 import itertools
@@ -16,6 +17,7 @@ from core.http.download import Download, Fetcher
 from core.sql import rows
 from metald import states, tables
 from metald.conductor import operations, ramdisk, records
+from metald.tables import NodeRow
 from networkd.tables.port import port as network_port
 from tests.support.conductor_harness import MAC, ConductorHarness, conductor_harness
 
@@ -179,6 +181,25 @@ def test_power_sync_reports_and_clears_a_fault(cloud: ConductorHarness) -> None:
     cloud.wait(70)
     node = cloud.node
     assert (node["fault"], node["maintenance"], node["power_state"]) == (None, False, "power on")
+
+
+def test_hung_controller_delays_no_other_power_sync(
+    cloud: ConductorHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cloud.perform("manage")
+    hung, queried = operations.new_node(cloud.metal, "redfish"), list[str]()
+    hung["provision_state"] = states.MANAGEABLE
+    cloud.transact(lambda db: operations.insert_node(cloud.metal, db, hung))
+
+    async def query(_: object, node: NodeRow) -> None:
+        queried.append(node["id"])
+        if node["id"] == hung["id"]:
+            await asyncio.Event().wait()
+
+    monkeypatch.setattr("metald.conductor.power._sync_power", query)
+    cloud.wait(200)
+    assert queried.count(hung["id"]) == 1
+    assert queried.count(cloud.node_id) >= 3
 
 
 def test_masked_password_retains_the_secret(cloud: ConductorHarness) -> None:
