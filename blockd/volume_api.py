@@ -3,8 +3,8 @@
 Methods change rows in the caller's transaction, and queue jobs for storage operations in the same
 transaction.
 
-`open_export` and `close_export` call a block daemon. They take no `db`, are idempotent, and must
-not be called inside a transaction.
+`open_export` and `close_export` call a block daemon, and `limit_history` calls the object store.
+They take no `db`, are idempotent, and must not be called inside a transaction.
 
 The request context identifies the caller, and a volume that the caller does not own is treated as
 missing. Errors are NotFound, Conflict and Refused from `core.errors`, with messages suitable for
@@ -37,6 +37,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from imaged.image_api import Location
+from volume.contract import VolumeInfo
 
 log = logging.getLogger("ringstack.block")
 
@@ -102,6 +103,17 @@ class VolumeAPI:
         with faults_as_errors():
             block_context = self._context_for_rule(context, "volume:get")
             return await _to_volume(db, await _get_authorized_volume(db, block_context, volume_id))
+
+    async def limit_history(self, volume_id: str, limit_bytes: int | None) -> VolumeInfo:
+        """Limit a volume's history as `Volumes.limit_history` does, without checking access.
+
+        Raises:
+            NotFound: The volume does not exist, or is still being created.
+        """
+        async with self._service.database.read() as db:
+            with faults_as_errors():
+                row = await volumes.get(db, volume_id)
+        return await self._service.volumes.limit_history(row["engine_id"], limit_bytes)
 
     async def create(
         self, db: Connection, context: RequestContext, request: VolumeRequest

@@ -74,6 +74,8 @@ class VolumeInfo(msgspec.Struct, frozen=True):
         position: The end of the log as known when the state was last written.
         stored_bytes: Size of its own log objects, excluding data shared with its parent.
         owner: The owner of the last attach or revert.
+        history_bytes: The part of `stored_bytes` that is overwritten but within the history.
+        history_start_us: No earlier time can be read, even within the retention window.
     """
 
     id: str
@@ -89,6 +91,8 @@ class VolumeInfo(msgspec.Struct, frozen=True):
     owner: str = ""
     writer: str = ""  # Changes with each attach and revert.
     service: str = ""  # The service that created the volume, if known.
+    history_bytes: int = 0
+    history_start_us: int = 0
 
 
 class WriteAcceptance(IntEnum):
@@ -298,6 +302,14 @@ class Volumes(Protocol):
 
     async def resize(self, volume_id: str, size: int) -> VolumeInfo:
         """Grow a detached volume. For an attached one, use `Disk.resize`."""
+        ...
+
+    async def limit_history(self, volume_id: str, limit_bytes: int | None) -> VolumeInfo:
+        """Limit the size of the history from now on, or remove the limit with None.
+
+        Beyond the limit, the oldest history is deleted before the retention window ends. Writes
+        continue, and the current contents, snapshots and clones are unaffected.
+        """
         ...
 
     async def snapshot(

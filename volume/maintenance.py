@@ -24,6 +24,7 @@ from volume.checkpointer import MAP_PREFIX, Checkpointer
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES, Fenced
 from volume.entry import MOVE, Entry
+from volume.history import thinned, within_limit
 from volume.log import Log
 from volume.mover import Mover
 from volume.objects import DISCARDED_MAX
@@ -268,7 +269,8 @@ class Maintenance:
         self._check_not_fenced(state)
         ledger = self._progress.ledger
         state = without_expired(state, confirmed_us)
-        checkpoints = self._retained_checkpoints(state, new, now_us, confirmed_us)
+        in_window = self._retained_checkpoints(state, new, now_us, confirmed_us)
+        checkpoints, history_bytes = within_limit(in_window, ledger, state.history_limit_bytes)
         limit = checkpoints[0].position
         free = list(ledger.removable(retained_positions(state), limit))
         deaths = [ledger.dead_since[number] for number in free]
@@ -280,6 +282,7 @@ class Maintenance:
             size=max(state.size, size),
             stored_bytes=(ledger.blocks - int(ledger.sizes_of(free).sum())) * BLOCK_BYTES,
             horizon=max([state.horizon, *deaths]),
+            history_bytes=history_bytes,
         )
         return new_state, free, parts_of([state]) - parts_of([new_state])
 
@@ -311,8 +314,8 @@ class Maintenance:
     ) -> tuple[Checkpoint, ...]:
         """Return the checkpoints to keep: those that cover the retention window, then `new`.
 
-        If there are too many, about every second one is dropped. A checkpoint created by a revert
-        is never dropped for that reason, because replaying the log cannot reproduce a revert.
+        If there are too many, some inner ones are dropped. A checkpoint created by a revert is
+        never dropped for that reason, because replaying the log cannot reproduce a revert.
         """
         if not state.retention_s:
             return (new,)
@@ -333,14 +336,7 @@ class Maintenance:
             (i for i, checkpoint in enumerate(older) if checkpoint.time_us > begin), len(older)
         )
         retained = older[max(0, inside - 1) :]
-        if len(retained) > self._context.tuning.kept_checkpoints:
-            ends = {0, len(retained) - 1}
-            retained = [
-                checkpoint
-                for i, checkpoint in enumerate(retained)
-                if i % 2 or i in ends or checkpoint.position in reverted
-            ]
-        return (*retained, new)
+        return (*thinned(retained, self._context.tuning.kept_checkpoints, reverted), new)
 
     async def _delete_dead(self, numbers: list[int]) -> None:
         """Delete dead entries, deferring single-block ones to idle time or small batches.

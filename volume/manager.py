@@ -48,7 +48,7 @@ from volume.state import (
 from volume.state_store import VersionedState
 from volume.takeover import ClosedBranch, close_branch, new_branch
 from volume.tuning import DEFAULT_TUNING, Tuning
-from volume.unpin import unpin
+from volume.unpin import limit_history, unpin
 
 TRIES = 40
 KEY_ID_BYTES = 16
@@ -281,6 +281,10 @@ class StoreVolumes:
         await self._load(volume_id)
         state = await self._context.states.change(volume_id, lambda state: with_size(state, size))
         return state.info()
+
+    async def limit_history(self, volume_id: str, limit_bytes: int | None) -> VolumeInfo:
+        await self._load(volume_id)
+        return (await limit_history(self._context, volume_id, limit_bytes)).info()
 
     # -- Snapshots --------------------------------------------------------------------------------
 
@@ -524,7 +528,14 @@ class StoreVolumes:
         progress = recovered.progress
         size = max(progress.size or state.size, state.first_size)
         pin = Pin(kind, pin_id, progress.position, size, time_us, earlier[-1], expires_us)
-        await self._context.states.change(volume_id, lambda state: with_pin(state, pin))
+
+        def change(state: VolumeState) -> VolumeState:
+            # The objects of a dropped checkpoint may have been deleted during the recovery.
+            is_retained = pin.checkpoint in state.checkpoints
+            return with_pin(state, pin) if is_retained else state
+
+        if (await self._context.states.change(volume_id, change)).pin(kind, pin_id) is None:
+            return await self._pin_time(volume_id, time_us, kind, pin_id, expires_us=expires_us)
         return pin
 
     async def _view(self, state: VolumeState, pin: Pin, lease: str | None) -> ViewDisk:

@@ -8,6 +8,7 @@ tests use it as their backend.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
+from itertools import pairwise
 from typing import NamedTuple
 
 from core.errors import Conflict, NotFound, Refused
@@ -81,6 +82,8 @@ class MemoryVolume:
         self.pins: dict[str, Pin] = {}
         # Pairs of time and image, kept for the retention window.
         self.past: list[tuple[int, Image]] = []
+        self.history_start_us = created_us
+        self.history_limit_bytes: int | None = None
 
     def info(self) -> VolumeInfo:
         """Return the volume's description."""
@@ -99,7 +102,21 @@ class MemoryVolume:
             self.owner,
             f"writer-{self.attachment}",
             self.service,
+            self.trim_history(),
+            self.history_start_us,
         )
+
+    def trim_history(self) -> int:
+        """Drop the oldest images beyond the limit, and return the bytes that the others add."""
+        images = [*(image for _, image in self.past), self.image]
+        sizes = [
+            BLOCK_BYTES * sum(new.touched.get(block) != old.touched[block] for block in old.blocks)
+            for old, new in pairwise(images)
+        ]
+        while self.history_limit_bytes is not None and sum(sizes) > self.history_limit_bytes:
+            self.history_start_us = self.past.pop(0)[0]
+            del sizes[0]
+        return sum(sizes)
 
     def check_writer(self, after: str) -> None:
         """Raise Overtaken if the expected writer ID, `after`, is set and is not the current ID."""
@@ -395,6 +412,11 @@ class MemoryVolumes:
     async def describe(self, volume_id: str, *, of: str = "") -> VolumeInfo:
         return self._volume(volume_id, of).info()
 
+    async def limit_history(self, volume_id: str, limit_bytes: int | None) -> VolumeInfo:
+        volume = self._volume(volume_id)
+        volume.history_limit_bytes = limit_bytes
+        return volume.info()
+
     async def list_all(self) -> list[VolumeInfo]:
         return [
             volume.info() for _, volume in sorted(self._volumes.items()) if self._is_visible(volume)
@@ -467,7 +489,8 @@ class MemoryVolumes:
 
     def _image_at(self, volume: MemoryVolume, time_us: int) -> Image:
         """Return a volume's image at `time_us`, or raise Refused("OutOfRange")."""
-        if time_us < max(volume.created_us, self._clock() - volume.retention_s * 1_000_000):
+        volume.trim_history()
+        if time_us < max(volume.history_start_us, self._clock() - volume.retention_s * 1_000_000):
             raise Refused("OutOfRange", "the requested time is outside the retention window")
         return next((past for at, past in volume.past if at > time_us), volume.image).copy()
 

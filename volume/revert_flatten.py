@@ -13,9 +13,10 @@ from volume.disk import LogDisk
 from volume.log_state import LogState
 from volume.log_tail import LogEnd
 from volume.recovery import RecoveredLog
-from volume.state import Checkpoint, Revert, VolumeState, next_state, parts_of
+from volume.state import Checkpoint, Revert, VolumeState, next_state
 from volume.state_store import VersionedState
 from volume.takeover import close_branch
+from volume.unpin import drop_parts
 
 
 async def revert(
@@ -81,14 +82,8 @@ async def flatten(context: VolumeContext, volume_id: str, disk: LogDisk) -> None
             flattened=position,
             horizon=max(state.horizon, position),
             checkpoints=(newest,),
+            history_bytes=0,
         )
 
     after = await context.states.change(volume_id, change)
     await drop_parts(context, before, after)
-
-
-async def drop_parts(context: VolumeContext, before: VolumeState, after: VolumeState) -> None:
-    """Delete the checkpoint objects that `before` needed and `after` does not."""
-    for part in parts_of([before]) - parts_of([after]):
-        if part.volume == after.id:
-            await context.objects.remove(part.volume, part.name)

@@ -178,6 +178,12 @@ class Ledger:
             free &= ~((numbers <= pin.position) & reads)
         return [int(number) for number in np.sort(numbers[free])]
 
+    def dead_blocks_until(self, positions: Sequence[int]) -> list[int]:
+        """Return, for each log position, the blocks of the objects that died at or before it."""
+        deaths = np.fromiter(self.dead_since.values(), np.int64, len(self.dead_since))
+        sizes = self.sizes_of(list(self.dead_since))
+        return [int(sizes[deaths <= position].sum()) for position in positions]
+
     def objects(self, low: int, high: int) -> ObjectCounts:
         """Return the objects with numbers in [low, high), in order."""
         numbers, sizes, live = [], [], []

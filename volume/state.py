@@ -107,6 +107,9 @@ class VolumeState(msgspec.Struct, array_like=True, frozen=True):
     version: int = VERSION
     # The service that created the volume. It is empty for older volumes, which every service sees.
     service: str = ""
+    # The size of the history (see `volume.history`) at the newest checkpoint, and its limit.
+    history_bytes: int = 0
+    history_limit_bytes: int | None = None
 
     @property
     def newest(self) -> Checkpoint:
@@ -168,6 +171,8 @@ class VolumeState(msgspec.Struct, array_like=True, frozen=True):
             self.owner,
             self.writer,
             self.service,
+            self.history_bytes,
+            self.checkpoints[0].time_us,
         )
 
 

@@ -15,6 +15,7 @@ from core.real import RealEnv
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES, LocalCluster
 from volume.contract import BLOCK_BYTES, SIZE_MAX, Disk, Extent, Fenced, Overtaken, Volumes
+from volume.disk import LogDisk
 from volume.keys import MemoryKeys
 from volume.manager import volumes_on
 from volume.memory import MemoryVolumes
@@ -754,6 +755,32 @@ def test_legacy_volume_belongs_to_first_service_that_attaches(
         with pytest.raises(NotFound):
             await other.describe("old")
         await owner.delete("old")
+
+    on_volumes(work)
+
+
+def test_history_limit_drops_the_oldest_times_and_no_data(on_volumes: OnVolumes) -> None:
+    async def work(volumes: Volumes) -> None:
+        await volumes.create("v", 8 * B, retention_s=3600)
+        disk = await volumes.attach("v", "test")
+        await disk.write(0, random_bytes(0, 8 * B), durable=True)
+        then_us = RealEnv().wall_us()
+        await volumes.snapshot("v", "first")
+        for number in range(1, 20):
+            await disk.write(0, random_bytes(number, 8 * B), durable=True)
+        if isinstance(disk, LogDisk):  # The history is measured and dropped at checkpoints.
+            await disk.maintenance.checkpoint()
+        assert (await volumes.limit_history("v", None)).history_bytes >= 18 * 8 * B
+        info = await volumes.limit_history("v", 16 * B)
+        assert info.history_bytes <= 16 * B
+        assert info.history_start_us > then_us
+        with pytest.raises(Refused, match="retention"):
+            await volumes.snapshot("v", "then", time_us=then_us)
+        assert await read_all(disk) == random_bytes(19, 8 * B)
+        assert await read_all(await volumes.view("v", snapshot_id="first")) == random_bytes(
+            0, 8 * B
+        )
+        await disk.close()
 
     on_volumes(work)
 

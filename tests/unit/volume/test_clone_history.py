@@ -86,3 +86,44 @@ def test_a_clone_includes_writes_that_a_faster_clock_dated(write_count: int) -> 
         assert (await contents_at(volumes, "clone", env.wall_us()))[0] == write_count
 
     run(scenario)
+
+
+@pytest.mark.parametrize("is_limited_early", [True, False])
+def test_limited_history_is_small_exact_and_uses_its_limit(is_limited_early: bool) -> None:
+    """The writer enforces the limit alone, and another process enforces it on an idle volume."""
+    limit_bytes = 200 * BLOCK_BYTES
+
+    async def scenario(world: World) -> None:
+        env, rng = world.env(), world.rng
+        store = MemoryStore(env.wall_us, POLICIES)
+        tuning = SMALL_TUNING._replace(kept_checkpoints=16 if is_limited_early else 64)
+        volumes = volumes_on(env, store, MemoryKeys(env), tuning)
+        await volumes.create("v", 16 * BLOCK_BYTES, retention_s=RETENTION_S)
+        await volumes.limit_history("v", limit_bytes if is_limited_early else None)
+        disk, model, history = await volumes.attach("v", "test"), bytearray(16 * BLOCK_BYTES), {}
+        for _ in range(300):
+            offset, data = rng.randrange(13) * BLOCK_BYTES, rng.randbytes(4 * BLOCK_BYTES)
+            await disk.write(offset, data, durable=True)
+            model[offset : offset + len(data)] = data
+            history[env.wall_us()] = bytes(model)
+            await asyncio.sleep(1)
+        if not is_limited_early:
+            await volumes.limit_history("v", limit_bytes)
+        info = await volumes.describe("v")
+        assert limit_bytes // 2 < info.history_bytes <= limit_bytes
+        stored = (await store.count_container(ACCOUNT, "v")).bytes_used
+        assert stored < 2 * limit_bytes
+        for time_us, expected in list(history.items())[::5]:
+            if time_us >= info.history_start_us:
+                assert await contents_at(volumes, "v", time_us) == expected
+            else:
+                with pytest.raises(Refused, match="retention"):
+                    await contents_at(volumes, "v", time_us)
+        await disk.write(0, model[:BLOCK_BYTES], durable=True)
+        await disk.maintenance.checkpoint()
+        await disk.close()
+        disk = await volumes.attach("v", "test")
+        assert bytes(await disk.read(0, disk.size)) == model
+        await disk.close()
+
+    run(scenario)
