@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 import sqlalchemy as sa
 
+from authd import reserved
 from authd.assignment import grants, roles
 from authd.credential import credentials
 from authd.default_endpoints import DEFAULT_URL, is_unmarked_default
@@ -48,6 +49,13 @@ class BootstrapPlan(NamedTuple):
 
 
 async def bootstrap(service: Service, plan: BootstrapPlan) -> None:
+    """Populate an empty database, and ensure that the reserved domain has the service project."""
+    await _populate(service, plan)
+    async with service.database.write() as db:
+        await reserved.ensure(db, service.new_id(), plan.admin_project_id, service.now_us())
+
+
+async def _populate(service: Service, plan: BootstrapPlan) -> None:
     """Populate an empty database in one transaction, unless another process did."""
     async with service.database.read() as db:
         if await _is_bootstrapped(db):
@@ -64,7 +72,6 @@ async def bootstrap(service: Service, plan: BootstrapPlan) -> None:
         await _add_project(db, plan.admin_project_id, plan.admin_project_name)
         demo_project_id = service.new_id()
         await _add_project(db, demo_project_id, "demo")
-        await _add_project(db, service.new_id(), "service")
         admin, demo = ("user", admin_id), ("user", demo_id)
         for target in (
             ("project", plan.admin_project_id),

@@ -10,11 +10,14 @@ from functools import partial
 
 import sqlalchemy as sa
 
+from authd import reserved
 from authd.identity_api import IdentityAPI, on_project_deleted
-from authd.resource import domains, projects
 from blockd.db import quotas as volume_quotas
+from blockd.tables.backup import backup
+from blockd.tables.volume import volume
 from computed.db import quotas as compute_quotas
 from computed.server_api import ServerAPI
+from computed.tables.server import server
 from core.api.fault import Fault
 from core.errors import RingstackError
 from core.service.context import ServiceContext
@@ -24,7 +27,7 @@ from core.sql.callbacks import Event
 from core.sql.database import Connection
 from core.sql.quota import UNLIMITED
 from guestd.agent_routes import AgentRoutes
-from guestd.guest_api import PROJECT_NAME, GuestAPI
+from guestd.guest_api import USER_ID, GuestAPI
 from guestd.migrations import SCHEMA
 from guestd.service import POLICY, Service
 from guestd.tables import guest
@@ -48,20 +51,34 @@ async def open_service(context: ServiceContext) -> Service:
     context.callbacks.subscribe(reject_port_delete, "port", Event.BEFORE_DELETE)
     on_project_deleted(context.database, partial(delete_project_guests, guests))
     async with context.database.write() as db:
+        admin_project_id = context.secrets.account.removeprefix("AUTH_")
+        for project_id in await _owner_ids(db):
+            await reserved.adopt(db, project_id, admin_project_id, service.now_us())
         await lift_quotas(db)
     return service
 
 
+async def _owner_ids(db: Connection) -> list[str]:
+    """Return the projects in which the service has created servers, volumes or backups.
+
+    Before the reserved domain existed, a domain manager could rename the service project. Such a
+    project still has data of other domains, although it no longer has the name.
+    """
+    project_ids: set[str] = set()
+    for table in server, volume, backup:
+        owners = sa.select(table.c.project_id).where(table.c.user_id == USER_ID)
+        project_ids.update(await rows.fetch_values(db, owners.distinct()))
+    return sorted(project_ids)
+
+
 async def lift_quotas(db: Connection) -> None:
     """Remove the service project's default limits. Limits that an operator has set remain."""
-    project = await projects.get_by_name(db, domains.DEFAULT, PROJECT_NAME)
-    if project is None:
-        return
+    project_id = await reserved.service_project_id(db)
     for module in (compute_quotas, volume_quotas, network_quotas):
         defaults = await module.QUOTA.get_defaults(db)
-        limits = await module.QUOTA.get_limits(db, project["id"])
+        limits = await module.QUOTA.get_limits(db, project_id)
         names = [name for name in module.DEFAULTS if limits[name] == defaults[name] != UNLIMITED]
-        await module.QUOTA.set_limits(db, project["id"], dict.fromkeys(names, UNLIMITED))
+        await module.QUOTA.set_limits(db, project_id, dict.fromkeys(names, UNLIMITED))
 
 
 async def reject_port_delete(db: Connection, port_ids: Sequence[str]) -> None:

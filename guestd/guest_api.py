@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import sqlalchemy as sa
 
-from authd.resource import domains, projects
+from authd.reserved import service_project_id
 from computed.server_api import Server
 from computed.server_request import BlockDevice, NetworkRequest, ServerRequest
 from core.api.context import RequestContext
@@ -37,7 +37,6 @@ from guestd.service import Service
 from guestd.tables import GuestRow, guest
 from imaged.db import images
 
-PROJECT_NAME = "service"
 USER_ID = "ringstack-managed-guests"  # No table has this user, so it cannot log in.
 NETWORK = "/network/v2.0"
 RULE_FIELDS = (
@@ -50,15 +49,6 @@ RULE_FIELDS = (
     "remote_group_id",
 )
 Rule = tuple[str | int | None, ...]  # The values of RULE_FIELDS.
-
-
-async def service_project_id(db: Connection) -> str:
-    """Return the ID of the project that owns the guests, or raise Refused if it does not exist."""
-    project = await projects.get_by_name(db, domains.DEFAULT, PROJECT_NAME)
-    if project is None:
-        text = f"Managed guests need the project '{PROJECT_NAME}' in the default domain."
-        raise Refused("NoServiceProject", text)
-    return project["id"]
 
 
 class GuestAPI:

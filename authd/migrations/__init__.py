@@ -7,5 +7,5 @@ from pathlib import Path
 from authd.tables import metadata
 from core.sql.database import Schema
 
-HEAD = "0010"
+HEAD = "0011"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "identity_version", HEAD)

@@ -31,6 +31,7 @@ from cli.api_client import OpenStack
 from cli.guest import engine_image
 from cli.options import credentials_option, json_option
 from cli.packaged import as_root
+from core.auth.service_token import RESERVED_DOMAIN_ID, SERVICE_PROJECT_NAME
 from core.errors import Conflict, NotFound, Refused, Unavailable, describe
 from core.http.client import Client, Reply
 from core.installation import Installation, host_of, local_url
@@ -137,10 +138,11 @@ async def service_project_id(installation: Installation) -> str:
     """Return the ID of the project that owns managed guests, or raise NotFound."""
     cloud = OpenStack(installation)
     await cloud.log_in()
-    path = "/identity/v3/projects?domain_id=default"
-    project = await cloud.find_by_name(path, "projects", "service")
+    path = f"/identity/v3/projects?domain_id={RESERVED_DOMAIN_ID}"
+    project = await cloud.find_by_name(path, "projects", SERVICE_PROJECT_NAME)
     if project is None:
-        raise NotFound("NoProject", "the default domain has no project named service; create it")
+        text = f"the domain {RESERVED_DOMAIN_ID} has no service project: restart the cloud"
+        raise NotFound("NoProject", text)
     return str(project["id"])
 
 

@@ -17,6 +17,8 @@ from core.errors import Unavailable
 
 USER_ID = "ringstack-service"
 PROJECT_ID = "ringstack-service"
+# The domain and the name of the project that owns managed guests and the services' images.
+RESERVED_DOMAIN_ID, SERVICE_PROJECT_NAME = "ringstack-services", "service"
 MACHINE_ID = (
     # The identity of a local command-line user with read access to the machine's keys.
     "ringstack-machine"

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 import sqlalchemy as sa
 
-from authd.resource import domains, projects
+from authd.reserved import service_project_id
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault
 from core.errors import Refused
@@ -25,7 +25,6 @@ RANGE = re.compile(r"bytes=([0-9]{1,18})-([0-9]{0,18})")
 RANGE_BYTES_MAX, READ_BYTES = 4 << 20, 1 << 20
 OPEN_S, CLOSE_DELAY_S = 120.0, 60.0
 # The `driver_info` key, the default image name and the disk format of each file.
-SERVICE_PROJECT = "service"
 BOOT_IMAGES = {
     "kernel": ("deploy_kernel", protocol.KERNEL_IMAGE, protocol.KERNEL_FORMAT),
     "initrd": ("deploy_ramdisk", protocol.RAMDISK_IMAGE, protocol.RAMDISK_FORMAT),
@@ -39,9 +38,8 @@ async def boot_image(db: Connection, node: NodeRow, file: str) -> ImageRow:
     """
     key, default_name, disk_format = BOOT_IMAGES[file]
     table, name = images.TABLE, str(node["driver_info"].get(key) or default_name)
-    project = await projects.get_by_name(db, domains.DEFAULT, SERVICE_PROJECT)
     query = sa.select(table).where(
-        table.c.owner == project["id"] if project else sa.false(),
+        table.c.owner == await service_project_id(db),
         table.c.status == "active",
         table.c.disk_format == disk_format,
         (table.c.name == name) | (table.c.id == name),

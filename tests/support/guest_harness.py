@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 import sqlalchemy as sa
 
 import guestd.app
-from authd import bootstrap
+from authd import bootstrap, reserved
 from authd.assignment import grants
 from authd.identity import users
 from authd.identity_api import IdentityAPI
@@ -165,7 +165,10 @@ class GuestHarness(ComputeHarness):
         await domains.create(db, domains.new_row(domains.DEFAULT, "Default", ""))
         role_ids = await bootstrap._create_roles(self.authority, db)
         for name, project_id in PROJECTS.items():
-            await bootstrap._add_project(db, project_id, name)
+            if name == "service":
+                await reserved.ensure(db, project_id, PROJECTS["admin"], 0)
+            else:
+                await bootstrap._add_project(db, project_id, name)
             for role in ("admin", "member", "reader"):
                 user_id = role[0] * 31 + name[0]
                 await users.create(db, users.new_row(user_id, domains.DEFAULT, f"{name}:{role}", 0))

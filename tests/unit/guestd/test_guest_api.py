@@ -5,12 +5,19 @@ from __future__ import annotations
 import io
 import zipfile
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from authd import reserved
+from authd.resource import projects
+from core.auth.service_token import RESERVED_DOMAIN_ID
 from core.errors import Refused
+from core.sql import rows
+from core.sql.database import Connection
 from guestd import app
+from guestd.app import open_service
 from guestd.contract import ENGINE_PROPERTY, VERSION_PROPERTY, Guest, GuestRequest, Ingress
 from guestd.tables import guest
 from networkd.hostsync.hosts import build_snapshot
@@ -215,3 +222,20 @@ def test_deleting_a_project_deletes_its_guests_despite_crashes(harness: GuestHar
     harness.delete_project("other")
     while harness.guest_ids():
         assert harness.crash_at(2)
+
+
+def test_renamed_former_service_project_is_moved_out_of_the_default_domain(tmp_path: Path) -> None:
+    harness = GuestHarness(tmp_path, hosts=1)
+    create(harness)
+    former = {"domain_id": "default", "parent_id": "default", "name": "mine"}
+
+    async def upgrade(db: Connection) -> None:
+        await rows.update(db, projects.TABLE, PROJECTS["service"], former)
+        await reserved.ensure(db, "b" * 32, PROJECTS["admin"], 0)
+
+    harness.transact(upgrade)
+    harness.run(open_service(harness.create_context()))
+    project = harness.transact(lambda db: projects.get(db, PROJECTS["service"]))
+    assert project["domain_id"] == RESERVED_DOMAIN_ID
+    assert harness.leftovers()
+    harness.close()
