@@ -144,6 +144,14 @@ class OpenStack:
         rows: list[Body] = listing[kind]
         return next((row for row in rows if row["name"] == name), None)
 
+    async def find_default(self, path: str, kind: str, name: str) -> Body | None:
+        """Return the admin project's network or image with this name, or None.
+
+        An administrator's lists include the resources of all projects, which can use any name.
+        """
+        owner = "owner" if kind == "images" else "project_id"
+        return await self.find_by_name(f"{path}?{owner}={self.project_id}", kind, name)
+
     async def host_is_up(self, name: str) -> bool | None:
         """Return True if the compute host is up, else None, for use with `poll_until`.
 

@@ -87,7 +87,9 @@ async def ensure_networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -
     The public network is reachable from this machine.
     """
     base = "/network/v2.0"
-    if await cloud.find_by_name(f"{base}/networks", "networks", PUBLIC) is not None:
+    # Any project can use the name, but only an administrator can make a network external.
+    external = f"{base}/networks?router:external=true"
+    if await cloud.find_by_name(external, "networks", PUBLIC) is not None:
         return []
     public_body = {
         "name": PUBLIC,
@@ -165,7 +167,7 @@ async def ensure_security_rules(cloud: OpenStack) -> list[str]:
 
 async def ensure_image(installation: Installation, cloud: OpenStack) -> list[str]:
     """Build a small guest image on this machine and upload it, unless it exists."""
-    if await cloud.find_by_name("/image/v2/images", "images", IMAGE) is not None:
+    if await cloud.find_default("/image/v2/images", "images", IMAGE) is not None:
         return []
     guest_image.install_tools()
     path = await asyncio.to_thread(guest_image.ensure_image)

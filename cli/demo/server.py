@@ -116,7 +116,8 @@ class ServerDemo:
         return dict(body["server"])
 
     async def _find_id(self, path: str, kind: str, name: str) -> str:
-        resource = await self._cloud.find_by_name(path, kind, name)
+        find = self._cloud.find_by_name if kind == "flavors" else self._cloud.find_default
+        resource = await find(path, kind, name)
         if resource is None:
             raise NotFound("NoSuchThing", f"the cloud has no {name} among its {kind}")
         return str(resource["id"])

@@ -80,7 +80,7 @@ async def update(
     for edit in changes:
         _apply_change(service, context, edited, edit)
     check_counts(edited["tags"], edited["properties"])
-    if edited["visibility"] != row["visibility"]:
+    if edited["visibility"] != row["visibility"] or visibility.redirects_stacks(row, edited):
         access.check_visibility(context, row, edited["visibility"], member=image.member)
     _check_formats(row, edited)
     differences = {name: value for name, value in edited.items() if value != row.get(name)}

@@ -11,6 +11,9 @@ from core.auth.identity import Identity
 from core.json_types import JsonObject
 from imaged.tables.image import ImageRow
 
+# The property and the image name by which every project's stacks select a public image.
+SSM_PROPERTY, DEFAULT_IMAGE = "ssm_parameter", "guest"
+
 
 def is_visible(row: ImageRow, identity: Identity, *, member: bool, all_projects: bool) -> bool:
     """Return True if the image is visible to the caller.
@@ -39,3 +42,16 @@ def policy_target(row: ImageRow, identity: Identity, *, member: bool) -> JsonObj
         "member_id": identity.project_id if member and identity.project_id else None,
         "image_id": row["id"],
     }
+
+
+def redirects_stacks(old: ImageRow, new: ImageRow) -> bool:
+    """Return True if an update makes the stacks of other projects select a public image.
+
+    Such an update needs the permission to publish an image, which its owner may lack.
+    """
+    becomes_default = new["name"] == DEFAULT_IMAGE != old["name"]
+    has_new_name = new["properties"].get(SSM_PROPERTY) not in {
+        None,
+        old["properties"].get(SSM_PROPERTY),
+    }
+    return new["visibility"] == "public" and (becomes_default or has_new_name)

@@ -111,7 +111,9 @@ def _matches(current: Any, requested: Any) -> bool:
 
 
 async def _pools_of(context: ResourceContext, arn: str) -> list[JsonObject]:
-    return await context.cloud.list(f"{BASE}/pools?name={quote(arn, safe='')}", "pools")
+    # An administrator's list would include the pools of other projects, which can use any name.
+    query = f"name={quote(arn, safe='')}&project_id={context.stack['project_id']}"
+    return await context.cloud.list(f"{BASE}/pools?{query}", "pools")
 
 
 async def pool_for(context: ResourceContext, arn: str, balancer_id: str) -> str:

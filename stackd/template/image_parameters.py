@@ -10,12 +10,12 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from imaged.db.visibility import DEFAULT_IMAGE, SSM_PROPERTY
 from stackd.fault import TemplateFault
 from stackd.template.resolver import UNKNOWN
 
-PROPERTY = "ssm_parameter"
+PROPERTY = SSM_PROPERTY
 PUBLIC_PREFIX = "/aws/service/"  # As the value of PROPERTY, it marks the default image.
-DEFAULT_IMAGE = "guest"  # The name of the public image that is the default if none is marked.
 NAME_CHARS_MAX = 255
 TYPES = tuple(f"AWS::SSM::Parameter::Value<{name}>" for name in ("AWS::EC2::Image::Id", "String"))
 USAGE = re.compile(rb"AWS::SSM::|\{\{resolve:ssm:")

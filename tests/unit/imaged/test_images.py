@@ -382,3 +382,13 @@ def test_cross_origin_upload_from_a_browser(site: ImageHarness) -> None:
     assert allowed.headers["access-control-allow-headers"] == "x-auth-token,content-type"
     sent = site.call("PUT", path, raw=b"x", headers={**origin, **OCTETS})
     assert (sent.status, sent.headers["access-control-allow-origin"]) == (204, "*")
+
+
+def test_owner_cannot_make_a_public_image_the_default_of_all_stacks(site: ImageHarness) -> None:
+    public = site.image(who="admin", visibility="public", owner=PROJECTS["demo"])["id"]
+    rename = {"op": "replace", "path": "/name", "value": "guest"}
+    for change in rename, {"op": "add", "path": "/ssm_parameter", "value": "/aws/service/"}:
+        assert site.patch(public, change).status == 403
+        assert site.patch(site.image()["id"], change).status == 200
+        assert site.patch(public, change, who="admin").status == 200
+    assert site.patch(public, rename | {"value": "other"}).status == 200
