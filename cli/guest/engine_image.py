@@ -50,12 +50,20 @@ class EngineFiles(NamedTuple):
 
 CACHE = Path("~/.cache/ringstack/engines")
 SUITE = "trixie"
-BASE_PACKAGES = ("busybox-static", "e2fsprogs", "mount", "procps", "python3", "tzdata")
+# Many clients send an older name of their time zone, such as `Asia/Calcutta`, when they log in.
+TIME_ZONES = ("tzdata", "tzdata-legacy")
+BASE_PACKAGES = ("busybox-static", "e2fsprogs", "mount", "procps", "python3", *TIME_ZONES)
+# Dumps and programs name the locale of the machine that they come from. MariaDB has its own.
+LOCALES = "locales-all"
 RECIPES = {
-    "postgresql": Recipe(("postgresql",), "usr/lib/postgresql/*/bin/postgres", 512, 1),
+    "postgresql": Recipe(("postgresql", LOCALES), "usr/lib/postgresql/*/bin/postgres", 512, 1),
     "mariadb": Recipe(("mariadb-server",), "usr/sbin/mariadbd", 512, 1),
-    "spark": Recipe(("default-jre-headless", "python3-boto3"), "", 2048, 5),
+    "spark": Recipe(
+        ("default-jre-headless", "python-is-python3", "python3-boto3", LOCALES), "", 2048, 5
+    ),
 }
+# No engine uses the time zones that count leap seconds.
+EXCLUDED_DIRECTORIES = ("man", "info", "locale", "zoneinfo/right")
 TOOLS = {**image.PACKAGES, "/usr/bin/mmdebstrap": "mmdebstrap"}
 RECIPE_FILES = ("image.py", "engine_image.py", "engine_boot.sh", "engine_init.sh", "dhcp.sh")
 # The build uses this machine's values of these apt options.
@@ -168,7 +176,7 @@ def _ensure_debian(engine: str, cache: Path, progress: Progress, *, refresh: boo
         run(
             *("mmdebstrap", "--quiet", "--variant=essential", f"--include={packages}"),
             *(f"--aptopt={option}" for option in apt_options),
-            *(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("man", "info", "locale")),
+            *(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in EXCLUDED_DIRECTORIES),
             "--dpkgopt=path-include=/usr/share/man/man[1-9]",  # Java's installation needs these.
             *("--dpkgopt=force-unsafe-io", f"--essential-hook={NO_DEFAULT_CLUSTER}"),
             *(SUITE, scratch / "root"),
