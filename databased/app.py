@@ -27,6 +27,7 @@ from databased.api.configurations import Configurations
 from databased.api.instances import Instances
 from databased.api.offerings import Offerings
 from databased.api.quotas import Quotas
+from databased.lifecycle.history import enforce_forever
 from databased.lifecycle.operations import delete_project_data
 from databased.lifecycle.reconciler import reconcile_forever
 from databased.migrations import SCHEMA
@@ -97,5 +98,9 @@ API = ApiDefinition(
     app_class=DatabaseApp,
 )
 DEFINITION = ServiceDefinition(
-    open_service, [API], SCHEMA, loops=[reconcile_forever], disable_blocker=disable_blocker
+    open_service,
+    [API],
+    SCHEMA,
+    loops=[reconcile_forever, enforce_forever],
+    disable_blocker=disable_blocker,
 )

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.quota import UNLIMITED, Quota, quota_table
 from core.sql.table import Id, Indexed, Name, Text, column, define_table, new_metadata, reference
+from databased.datastores import GIB
 from guestd.agent.database_state import Tombstone
 
 InstanceKey = Annotated[str, reference("database_instance.id", primary_key=True)]
@@ -31,11 +32,14 @@ class InstanceRow(TypedDict):
         restart_count: The number of requested restarts.
         root_password: Sealed. It is "" while the root user is disabled.
         was_root_enabled: Trove's `rootEnabled`, which stays true after the user is disabled.
-        tombstones: The deletions and renamings that the agent has not applied yet.
+        tombstones: The deletions and renamings that the agent, or a replica, has not applied yet.
+            A replica has none of its own.
+        tombstone_position: A log position that includes `tombstones`, or -1 until they have run.
         replication_password: Sealed, and shared by a primary and its replicas.
         tls: The sealed key and certificate, which are valid for `tls_addresses`.
         restorable_us: The start of the instance's history, or 0 until it is first ACTIVE.
         history_s: The retention period of the volume.
+        history_bytes: The last measured size of the volume's history.
         backup_time: The time of the daily backup (`HH:MM`, UTC), or "" for none.
         sent_digest: The digest of the guest's current desired state and ingress rules.
     """
@@ -75,12 +79,14 @@ class InstanceRow(TypedDict):
     root_password: Text
     was_root_enabled: bool
     tombstones: list[Tombstone]
+    tombstone_position: int
     replication_password: Text
     tls: Text
     tls_addresses: list[str]
     tls_us: int
     restorable_us: int
     history_s: int
+    history_bytes: int
     backup_time: str
     backup_retention_days: int
     next_backup_us: int
@@ -99,22 +105,34 @@ class DatabaseRow(TypedDict):
 
 
 class UserRow(TypedDict):
-    """A user of an instance, with a sealed password and the names of the granted databases."""
+    """A user of an instance, with a sealed password and the names of the granted databases.
+
+    Attributes:
+        grant_ids: The ID of the latest request that granted a database, by database name.
+    """
 
     instance_id: InstanceKey
     name: NameKey
     host: Name
     password: Text
     databases: list[str]
+    grant_ids: dict[str, str]
 
 
 class Catalog(TypedDict):
-    """The users and databases of an instance at one time."""
+    """The users and databases of an instance at one time.
+
+    A catalog that an older release stored lacks `tombstones`, and its users lack `grant_ids`.
+
+    Attributes:
+        tombstones: The deletions that a copy of the volume from that time may lack.
+    """
 
     users: list[UserRow]
     databases: list[DatabaseRow]
     root_password: str
     was_root_enabled: bool
+    tombstones: NotRequired[list[Tombstone]]
 
 
 class HistoryRow(TypedDict):
@@ -212,10 +230,18 @@ async def _usage(db: Connection, project_id: str, _user_id: str) -> dict[str, in
         # A resize in progress reserves its target.
         "volumes": sum(max(row["size_gb"], row["target"].get("size_gb", 0)) for row in instances),
         "ram": sum(max(row["ram_mb"], row["target"].get("ram_mb", 0)) for row in instances),
+        "history": -(-sum(row["history_bytes"] for row in instances) // GIB),
         "backups": manual_count + max(0, -await free_scheduled_backups(db, project_id)),
         "configurations": await rows.count(db, configuration, is_configuration),
     }
 
 
-DEFAULTS = {"instances": 10, "volumes": 40, "ram": UNLIMITED, "backups": 50, "configurations": 50}
+DEFAULTS = {
+    "instances": 10,
+    "volumes": 40,
+    "ram": UNLIMITED,
+    "backups": 50,
+    "configurations": 50,
+    "history": 40,  # In GB. `databased.lifecycle.history` enforces it; it rejects no request.
+}
 QUOTA = Quota(limits, DEFAULTS, _usage)

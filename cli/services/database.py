@@ -66,6 +66,14 @@ class DatabaseClient:
         click.echo(f"{instance['name']} is ready after {time.monotonic() - began:.0f} s", err=True)
         return instance
 
+    async def save_ca_certificate(self, path: Path | None) -> str:
+        """Write the CA certificate to a file and return its absolute path, or "" for None."""
+        if path is None:
+            return ""
+        certificate = (await self.call("GET", "/ca-certificate"))["ca_certificate"]["pem"]
+        await asyncio.to_thread(path.write_text, certificate)
+        return str(await asyncio.to_thread(path.absolute))
+
     async def connection_string(self, instance: Body, user: str = "", ca_file: str = "") -> str:
         """Return the connection string of a user, by default the first one with a database."""
         path = f"/instances/{instance['id']}/users"
@@ -103,6 +111,11 @@ def database() -> None:
 user_option = click.option(
     "--user", default="", help="User in the connection string. Default: the first with a database."
 )
+ca_file_option = click.option(
+    "--ca-file",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Write the CA certificate to this file, and make the client verify the server with it.",
+)
 
 
 @database.command()
@@ -115,19 +128,25 @@ user_option = click.option(
     help="Restore this point in time (2026-01-31T12:00:00 in UTC, or -90s) instead of the present.",
 )
 @user_option
-def branch(data: Path, source: str, name: str, *, at: str | None, user: str) -> None:
+@ca_file_option
+def branch(
+    data: Path, source: str, name: str, *, at: str | None, user: str, ca_file: Path | None
+) -> None:
     """Create instance NAME as a copy-on-write copy of SOURCE, and print its connection string."""
     point = {} if at is None else {"time": _iso_time(at)}
 
     async def run() -> str:
         client = await _log_in(data)
         original = await client.find(source)
+        ca_path = await client.save_ca_certificate(ca_file)  # A bad path creates no instance.
         point["instanceRef"] = original["id"]
         body = {"instance": {"name": name, "restorePoint": point, "access": original["access"]}}
         instance = (await client.call("POST", "/instances", body))["instance"]
         moment = f" as of {point['time']}" if at else ""
         click.echo(f"creating {name} ({instance['id']}) from {source}{moment}", err=True)
-        return await client.connection_string(await client.wait_until_built(instance), user)
+        return await client.connection_string(
+            await client.wait_until_built(instance), user, ca_path
+        )
 
     click.echo(asyncio.run(run()))
 
@@ -136,21 +155,14 @@ def branch(data: Path, source: str, name: str, *, at: str | None, user: str) -> 
 @data_option
 @click.argument("name")
 @user_option
-@click.option(
-    "--ca-file",
-    type=click.Path(dir_okay=False, path_type=Path),
-    help="Write the CA certificate to this file, and make the client verify the server with it.",
-)
+@ca_file_option
 def connection(data: Path, name: str, *, user: str, ca_file: Path | None) -> None:
     """Print the connection string of instance NAME (or ID). It contains no password."""
-    path = str(ca_file.absolute()) if ca_file else ""
 
-    async def run() -> tuple[str, str]:
+    async def run() -> str:
         client = await _log_in(data)
-        uri = await client.connection_string(await client.find(name), user, path)
-        return uri, (await client.call("GET", "/ca-certificate"))["ca_certificate"]["pem"]
+        instance = await client.find(name)
+        ca_path = await client.save_ca_certificate(ca_file)
+        return await client.connection_string(instance, user, ca_path)
 
-    uri, certificate = asyncio.run(run())
-    if ca_file:
-        ca_file.write_text(certificate)
-    click.echo(uri)
+    click.echo(asyncio.run(run()))

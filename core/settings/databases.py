@@ -17,6 +17,7 @@ class DatabasesSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
             ge=0,
             le=30 * 86_400,
             description="Period within which a new instance can be restored to a point in time. "
-            "Every block that is overwritten in this period stays stored.",
+            "Every block that is overwritten in this period stays stored, up to the "
+            "project's database quota `history`.",
         ),
     ] = 3600

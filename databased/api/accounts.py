@@ -33,9 +33,9 @@ from databased.api.bodies import (
     UserList,
 )
 from databased.api.common import authorized, list_by_name, rejecting, wait_for_agents
-from databased.api.views import observed_state
 from databased.datastores import DATASTORES
 from databased.lifecycle import operations, records
+from databased.lifecycle.health import observed_state
 from databased.service import Service
 from databased.tables import DatabaseRow, InstanceRow, UserRow
 from guestd.agent.database_state import ANY_HOST, ROOT_USER, Tombstone
@@ -107,6 +107,7 @@ def user_rows(
             "host": host,
             "password": _sealed(service, project_id, entry["password"]),
             "databases": _grants(engine, entry.get("databases") or (), databases),
+            "grant_ids": {},
         }
     return list(result.values())
 
@@ -137,10 +138,12 @@ class _Catalog:
         databases = [{"name": name} for name in self.grants(user)]
         return {"name": user["name"], "host": user["host"], "databases": databases}
 
-    def grant(self, user: UserRow, entries: Sequence[bodies.GrantBody]) -> None:
-        """Add grants to a user, or raise Fault 400 or 413."""
+    def grant(self, user: UserRow, entries: Sequence[bodies.GrantBody], grant_id: str) -> None:
+        """Add or repeat grants of a user, or raise Fault 400 or 413."""
         names = _grants(self.row["engine"], entries, self.databases)
         user["databases"] = sorted({*user["databases"], *names})
+        ids = user["grant_ids"] | dict.fromkeys(names, grant_id)
+        user["grant_ids"] = {name: ids[name] for name in user["databases"] if name in ids}
         if len(user["databases"]) > ACCOUNTS_MAX:
             raise Fault(413, f"A user can have access to at most {ACCOUNTS_MAX} databases.")
 
@@ -199,6 +202,7 @@ class Accounts(Component[Service]):
                         "host": host,
                         "password": "",
                         "databases": [],
+                        "grant_ids": {},
                     }
                     catalog.reported_grants[name] = {
                         database
@@ -289,7 +293,7 @@ class Accounts(Component[Service]):
                 user = catalog.user(f"{entry['name']}@{host}" if host else entry["name"])
                 project_id = catalog.row["project_id"]
                 user["password"] = _sealed(self._service, project_id, entry["password"])
-                catalog.grant(user, entry.get("databases") or ())
+                catalog.grant(user, entry.get("databases") or (), self._service.new_id())
 
     async def _update_user(self, call: ApiRequest) -> None:
         changes = call.body_as(UserChanges)
@@ -314,7 +318,7 @@ class Accounts(Component[Service]):
     async def _grant(self, call: ApiRequest) -> None:
         entries = call.body_as(GrantList)["databases"]
         async with self._editing(call) as catalog:
-            catalog.grant(catalog.user(call.variables["user"]), entries)
+            catalog.grant(catalog.user(call.variables["user"]), entries, self._service.new_id())
 
     async def _revoke(self, call: ApiRequest) -> None:
         name = call.variables["name"]

@@ -27,7 +27,7 @@ from core.sql.database import Connection
 from core.sql.paging import Page, SortKey, fetch_page, slice_page
 from core.sql.rows import Condition
 from core.sql.table import Table
-from databased.lifecycle import operations, plan
+from databased.lifecycle import health, plan
 from databased.lifecycle.instances import read_replica_set
 from databased.service import Service
 
@@ -93,7 +93,7 @@ async def _is_applying(service: Service, instance_id: str) -> bool:
     async with service.database.read() as db:
         members = await read_replica_set(db, service, instance_id)
     member = members.get(instance_id)
-    if member is None or not operations.is_reporting(member.guest, service.now_us()):
+    if member is None or not health.is_reporting(member.guest, service.now_us()):
         return False
     return not plan.is_applied(member, members)
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import msgspec
-
 from core.api.call import ApiRequest
 from core.api.visibility import is_admin
 from core.json_types import JsonObject
@@ -17,20 +15,12 @@ from databased.api.common import links
 from databased.api.offerings import stable_id
 from databased.datastores import DATASTORES, GIB
 from databased.lifecycle import operations
+from databased.lifecycle.health import is_reporting, observed_state, service_fault
 from databased.service import Service
 from databased.tables import BackupRow, InstanceRow
-from guestd.agent.database_state import ObservedState
 from guestd.contract import Guest
 
 format_time = TimeFormat("seconds")  # Gophercloud rejects a zone.
-
-
-def observed_state(guest: Guest | None) -> ObservedState:
-    """Return a guest's last report, or an empty one if the guest sent invalid data."""
-    try:
-        return msgspec.convert(guest.observed, ObservedState) if guest else {}
-    except msgspec.ValidationError:
-        return {}
 
 
 async def instance_views(
@@ -53,7 +43,12 @@ async def instance_views(
 
     for row in instances:
         guest, group = guests.get(row["id"]), groups.get(row["configuration_id"])
-        view = reference("instances", row["id"]) | _summary(row, guest, now_us)
+        outage = service_fault(guest, row["size_gb"], now_us) if guest else ""
+        view = reference("instances", row["id"]) | _summary(row, guest, outage, now_us)
+        fault, fault_us = row["fault"], row["fault_us"]
+        if outage and guest and row["restorable_us"] and not (row["step"] or row["is_fenced"]):
+            view["status"] = "ERROR"
+            fault, fault_us = f"{outage} {fault}".strip(), max(guest.reported_us, fault_us)
         view["flavor"] = reference("flavors", row["flavor_id"])
         optional: JsonObject = {
             "replica_of": row["replica_of"] and reference("instances", row["replica_of"]),
@@ -66,9 +61,9 @@ async def instance_views(
         if detailed:
             view |= _details(row, guest, now_us)
             # A fault can quote the guest, and clients print it to a terminal.
-            message = "".join(char if char.isprintable() else " " for char in row["fault"])
-            fault = {"message": message, "created": format_time(row["fault_us"])}
-            optional["fault"] = row["fault"] and fault | {"details": ""}
+            message = "".join(char if char.isprintable() else " " for char in fault)
+            created = format_time(fault_us)
+            optional["fault"] = fault and {"message": message, "created": created, "details": ""}
             optional["locality"] = row["locality"]
             if group:
                 view["configuration"] = reference("configurations", group["id"])
@@ -80,10 +75,11 @@ async def instance_views(
     return views
 
 
-def _summary(row: InstanceRow, guest: Guest | None, now_us: int) -> JsonObject:
+def _summary(row: InstanceRow, guest: Guest | None, outage: str, now_us: int) -> JsonObject:
     operating_status = "UNKNOWN"
-    if operations.is_reporting(guest, now_us):
-        operating_status = "HEALTHY" if observed_state(guest).get("healthy") else "SHUTDOWN"
+    if is_reporting(guest, now_us):
+        failing = "RUNNING" if observed_state(guest).get("healthy") else "SHUTDOWN"
+        operating_status = failing if outage else "HEALTHY"
     version = row["version"]
     view: JsonObject = {
         "name": row["name"],
@@ -112,6 +108,7 @@ def _details(row: InstanceRow, guest: Guest | None, now_us: int) -> JsonObject:
         "port": DATASTORES[row["engine"]].port,
         "backup_schedule": schedule if row["backup_time"] else None,
         "restore_window": None,
+        "history_bytes": row["history_bytes"],
     }
     if window := operations.restore_window(row, now_us):
         earliest = format_seconds(window[0] + SECOND_US - 1)  # Rounded into the window.

@@ -10,6 +10,7 @@ import msgspec
 
 from core.json_types import JsonObject
 from databased.datastores import DATASTORES
+from databased.lifecycle.health import observed_state
 from databased.tables import Catalog, InstanceRow
 from guestd.agent.database_state import DesiredState, ObservedState, Role
 from guestd.contract import Guest, Ingress
@@ -38,10 +39,7 @@ class Member:
     @cached_property
     def observed(self) -> ObservedState:
         """The agent's last report. An invalid report counts as empty."""
-        try:
-            return msgspec.convert(self.guest.observed if self.guest else {}, ObservedState)
-        except msgspec.ValidationError:
-            return {}
+        return observed_state(self.guest)
 
     @property
     def role(self) -> Role:
@@ -98,6 +96,7 @@ def desired_state(member: Member, members: ReplicaSet) -> DesiredState:
             }
             for user in member.catalog["users"]
         ],
+        "grant_ids": {user["name"]: user["grant_ids"] for user in member.catalog["users"]},
         "tombstones": row["tombstones"],
         "root_enabled": bool(row["root_password"]),
         "root_password": row["root_password"] or None,

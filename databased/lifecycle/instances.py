@@ -162,7 +162,9 @@ class Executor:
         # The replicated ledger makes the successor skip the tombstones whose effects it has.
         step["tombstones"] = old["tombstones"]
         await records.update(db, service, new, cast("Any", of_old | step))
-        await self._set(**of_new, tombstones=[])
+        # An ejected primary retains them for its branches.
+        remaining = [] if self.action.columns.get("replica_of") else old["tombstones"]
+        await self._set(**of_new, tombstones=remaining, tombstone_position=-1)
 
     async def _scheduled_backup(self) -> None:
         row, now_us = self.member.row, self.service.now_us()

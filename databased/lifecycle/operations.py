@@ -19,6 +19,7 @@ from core.sql.table import Partial
 from core.timestamps import SECOND_US, format_naive, format_seconds
 from databased import tables
 from databased.lifecycle import records, resources
+from databased.lifecycle.health import is_reporting, service_fault
 from databased.service import Service
 from databased.tables import QUOTA, BackupRow, Catalog, DatabaseRow, InstanceRow, UserRow
 from guestd.agent.database_state import Tombstone
@@ -26,9 +27,10 @@ from guestd.contract import Guest, GuestImage
 from networkd.db import quotas as network_quotas
 
 READY = ("ACTIVE", "RESTART_REQUIRED")
+# The operations whose last step only waits for the engine, so that a remedy may replace them.
+INTERRUPTIBLE = ("REBOOT", "RESIZE", "REBUILD", "UPGRADE", "DETACH")
 RUNNING_BACKUP = ("NEW", "BUILDING")
 DAY_US = 86_400 * SECOND_US
-HEARTBEAT_EXPIRY_US = 90 * SECOND_US
 BACKUP_DEADLINE_US = DAY_US
 HAND_OVER_DEADLINE_US = 300 * SECOND_US  # Short, because no instance accepts writes meanwhile.
 MAX_REPLICAS = 5
@@ -78,13 +80,6 @@ def check_ready(row: InstanceRow, *also: str) -> None:
             f"Instance {row['id']} is not currently available for an action to be performed "
             f"(status was {row['status']}).",
         )
-
-
-def is_reporting(guest: Guest | None, now_us: int) -> bool:
-    """Return True if a guest's server runs and its agent has reported recently."""
-    if guest is None or guest.server_status != "ACTIVE":
-        return False
-    return guest.reported_us > max(0, now_us - HEARTBEAT_EXPIRY_US)
 
 
 def restore_window(row: InstanceRow, now_us: int) -> tuple[int, int] | None:
@@ -195,7 +190,9 @@ async def create_instance(db: Connection, service: Service, new: NewInstance) ->
         "restart_count": 0,
         "root_password": "",
         "was_root_enabled": False,
-        "tombstones": [],
+        # The engine skips those that had run before the volume was copied.
+        "tombstones": [] if primary else catalog.get("tombstones", []),
+        "tombstone_position": -1,
         "replication_password": (
             primary["replication_password"] if primary else _new_password(service, new.project_id)
         ),
@@ -204,6 +201,7 @@ async def create_instance(db: Connection, service: Service, new: NewInstance) ->
         "tls_us": 0,
         "restorable_us": 0,
         "history_s": service.settings.history_s,
+        "history_bytes": 0,
         "backup_time": "",
         "backup_retention_days": 0,
         "next_backup_us": 0,
@@ -264,8 +262,14 @@ async def catalog_changed(
         raise Fault(422, f"Instance {row['id']} is a replica. Change its replication source.")
     row = await rows.by_id(db, tables.instance, row["id"]) or row
     if len(row["tombstones"]) + len(tombstones) > MAX_TOMBSTONES:
-        raise Fault(422, f"Instance {row['id']} has not applied its earlier changes. Retry later.")
-    await records.update(db, service, row, {"tombstones": [*row["tombstones"], *tombstones]})
+        raise Fault(
+            422,
+            f"Instance {row['id']} or one of its replicas has not applied the earlier deletions. "
+            "Retry later, or delete a failed replica.",
+        )
+    if tombstones:
+        pending = [*row["tombstones"], *tombstones]
+        await records.update(db, service, row, {"tombstones": pending, "tombstone_position": -1})
     catalog = await records.read_catalog(db, row)
     for member in await records.replica_set(db, row):
         await records.write_catalog(db, service, member, catalog)
@@ -317,9 +321,14 @@ async def set_backup_schedule(
 
 
 async def _guest(db: Connection, service: Service, row: InstanceRow, *also: str) -> Guest:
-    """Return the guest of an instance that is ready, or that has a status in `also`."""
-    check_ready(row, *also)
+    """Return the guest of an instance that is ready, or that has a status in `also`.
+
+    For `also`, an operation that waits for a failed engine counts as ERROR.
+    """
     guest = (await service.guests.get(db, [row["id"]])).get(row["id"])
+    has_failed = guest and service_fault(guest, row["size_gb"], service.now_us())
+    may_interrupt = has_failed and "ERROR" in also and row["step"] == "settle"
+    check_ready(row, *also, *(INTERRUPTIBLE if may_interrupt else ()))
     if guest is None or row["is_fenced"] or not row["restorable_us"]:
         raise Fault(422, f"Instance {row['id']} failed to build or was ejected. Delete it.")
     return guest
@@ -333,9 +342,10 @@ async def restart(db: Connection, service: Service, row: InstanceRow) -> None:
 
 
 async def reboot(db: Connection, service: Service, row: InstanceRow) -> None:
-    """Reboot the server. If the agent is silent, reset the server's power."""
-    guest = await _guest(db, service, row, "ERROR")
-    context, hard = await service.guests.context(db), not is_reporting(guest, service.now_us())
+    """Reboot the server. If the engine is unresponsive or already restarting, reset the power."""
+    guest = await _guest(db, service, row, "ERROR", "REBOOT")
+    responds = is_reporting(guest, service.now_us()) and guest.observed.get("healthy") is True
+    context, hard = await service.guests.context(db), not responds or row["status"] == "REBOOT"
     await service.servers.reboot(db, context, guest.server_id, hard=hard)
     await _begin(db, service, row, "REBOOT", "replace_server", boot_id=guest.boot_id)
 
@@ -411,7 +421,9 @@ async def detach_replica(db: Connection, service: Service, row: InstanceRow) -> 
         raise bad_request(f"Instance {row['id']} is not a replica.")
     await _guest(db, service, row, "ERROR")
     password = _new_password(service, row["project_id"])
-    await records.update(db, service, row, {"replica_of": "", "replication_password": password})
+    tombstones = (await records.read_catalog(db, row))["tombstones"]
+    await records.update(db, service, row, {"replica_of": "", "tombstones": tombstones})
+    await records.update(db, service, row, {"replication_password": password})
     await _begin(db, service, row, "DETACH", "settle")
 
 
@@ -451,7 +463,7 @@ async def eject(db: Connection, service: Service, row: InstanceRow) -> None:
     if not await rows.first_by(db, tables.instance, replica_of=row["id"]):
         raise bad_request(f"Instance {row['id']} is not a replica source.")
     guest = await _guest(db, service, row, "ERROR")
-    if is_reporting(guest, service.now_us()) and guest.observed.get("healthy") is True:
+    if not service_fault(guest, row["size_gb"], service.now_us()):
         raise bad_request(
             f"Replica Source {row['id']} cannot be ejected as it has a current heartbeat"
         )

@@ -12,7 +12,8 @@ from typing import Any, Literal
 
 from core.timestamps import SECOND_US
 from databased.lifecycle.desired import Member, ReplicaSet, digest
-from databased.lifecycle.operations import DAY_US, READY, RUNNING_BACKUP, is_reporting
+from databased.lifecycle.health import is_reporting
+from databased.lifecycle.operations import DAY_US, READY, RUNNING_BACKUP
 from databased.lifecycle.records import REPLICATION_FAULT, STEP_DEADLINE_S
 from databased.tables import BackupRow
 
@@ -131,8 +132,8 @@ class Planner:
             return Action("send_state", {"sent_digest": current})
         if row["floating_ip_id"] and member.floating_port_id != guest.port_id:
             return Action("associate")
-        if row["tombstones"] and member.role == "primary" and is_applied(member, self.members):
-            return _update(tombstones=[])
+        if action := self._retire_tombstones():
+            return action
         # A resize or rebuild is also recorded if it ends after its deadline.
         actual = {"flavor_id": guest.flavor_id, "image_id": guest.image_id}
         actual = {} if guest.task_state else actual
@@ -140,6 +141,30 @@ class Planner:
             if row["target"].get(key) == value != row.get(key):
                 return _update(**{k: v for k, v in row["target"].items() if k in row})
         return None
+
+    def _retire_tombstones(self) -> Action | None:
+        """Drop the tombstones once they have run here and every replica has their effects.
+
+        Until then, a replica that is detached, promoted or branched must run them itself.
+        """
+        member, row = self.member, self.member.row
+        if (
+            not row["tombstones"]
+            or member.role != "primary"
+            or not is_applied(member, self.members)
+        ):
+            return None
+        replicas = [p for p in self.members.values() if p is not member and not p.is_abandoned]
+        if replicas and row["tombstone_position"] < 0:
+            position = member.observed.get("position", -1)
+            return _update(tombstone_position=position) if 0 <= position < 2**63 else None
+        if any(
+            peer.has_failed_replication
+            or peer.observed.get("position", -1) < row["tombstone_position"]
+            for peer in replicas
+        ):
+            return None
+        return _update(tombstones=[], tombstone_position=-1)
 
     def idle(self) -> Action | None:
         """Follow the reports of an instance that has no operation in progress."""

@@ -53,12 +53,14 @@ async def replica_set(db: Connection, row: InstanceRow) -> list[InstanceRow]:
 
 
 async def read_catalog(db: Connection, row: InstanceRow) -> Catalog:
-    """Return an instance's current users and databases."""
+    """Return an instance's current users and databases, and its pending deletions."""
+    primary = await rows.by_id(db, instance, row["replica_of"]) if row["replica_of"] else None
     return {
         "users": await rows.filter_by(db, user, instance_id=row["id"]),
         "databases": await rows.filter_by(db, database, instance_id=row["id"]),
         "root_password": row["root_password"],
         "was_root_enabled": row["was_root_enabled"],
+        "tombstones": (primary or row)["tombstones"],
     }
 
 
@@ -77,7 +79,10 @@ async def write_catalog(
     for table in user, database:
         await rows.delete(db, table, table.c.instance_id == instance_id)
     for user_row in catalog["users"]:
-        await rows.insert(db, user, {**user_row, "instance_id": instance_id})
+        grant_ids = user_row.get("grant_ids", {})
+        await rows.insert(
+            db, user, {**user_row, "instance_id": instance_id, "grant_ids": grant_ids}
+        )
     for database_row in catalog["databases"]:
         await rows.insert(db, database, {**database_row, "instance_id": instance_id})
     of_instance = history.c.instance_id == instance_id

@@ -5,5 +5,5 @@ from pathlib import Path
 from core.sql.database import Schema
 from databased.tables import metadata
 
-HEAD = "0001"
+HEAD = "0002"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "database_version", HEAD)

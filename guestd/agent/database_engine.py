@@ -26,6 +26,7 @@ from . import data_volume
 from .data_volume import MIB, MOUNT_POINT, EngineError, make_directory, run, write_file
 from .database_state import Database, DesiredState, ObservedState, ObservedUser, Role, Tombstone
 from .engine import Machine
+from .health import HealthMonitor
 from .sql_clients import Client, Row
 
 RUN_DIRECTORY = Path("/run/database")
@@ -33,9 +34,14 @@ PID_FILE = Path("/run/database.pid")
 RECORD_FILE = MOUNT_POINT / "instance.json"
 APPLY_TIMEOUT_S = 120
 OBSERVE_TIMEOUT_S = 15
+LOGIN_INTERVAL_S = 10  # An open session keeps working while the server accepts no new one.
+STOP_TIMEOUT_S, KILL_TIMEOUT_S = 40, 10
 LIST_BYTES_MAX = 12000
 LIST_ROWS_MAX = 5000  # More rows than fit into LIST_BYTES_MAX.
 OBJECT_RETRY_S = 15
+# A copy of the volume may be given tombstones that ran before newer ones. An instance has at most
+# 200 pending tombstones.
+LEDGER_TOMBSTONES_MAX = 400
 
 
 class Record(TypedDict):
@@ -49,7 +55,7 @@ class Ledger(TypedDict):
     """The applied changes. The server stores them, so that clones and replicas share them.
 
     Attributes:
-        tombstones: The IDs of the desired tombstones that have run, with or without success.
+        tombstones: The IDs of the latest tombstones that have run, with or without success.
         digests: A digest of each applied object.
         failure: The errors of the tombstones in the latest change of the objects.
     """
@@ -103,9 +109,11 @@ class DatabaseEngine(ABC):
         self._lock = threading.RLock()
         self._process: subprocess.Popen[str] | None = None
         self._probe_session: tuple[object, Client] | None = None
+        self._login_s = 0.0
+        self._health = HealthMonitor()
         self._role: Role | None = None
         self._may_be_writable = False
-        self._restart_count = 0
+        self._restart_count = self._volume_gb = 0
         self._is_stopping = False
         self._object_error = ""
         self._retry_s: float | None = None
@@ -159,8 +167,12 @@ class DatabaseEngine(ABC):
         """Set a user's password, and create the user if necessary."""
 
     @abstractmethod
-    def add_grants(self, client: Client, name: str, host: str, databases: list[str]) -> None:
-        """Grant databases to a user, if it exists."""
+    def granted_databases(self, client: Client, name: str, host: str) -> set[str] | None:
+        """Return the databases to which a user has access, or None if it does not exist."""
+
+    @abstractmethod
+    def grant(self, client: Client, name: str, host: str, database: str) -> None:
+        """Give an existing user all rights of a grant, even if it already has some."""
 
     @abstractmethod
     def inspect(self, client: Client) -> ObservedState:
@@ -178,13 +190,17 @@ class DatabaseEngine(ABC):
             # A restart fences the primary: it ends every session, including privileged ones.
             is_demoted = self._may_be_writable and desired["role"] != "primary"
             is_restart = self._restart_count != desired["restart_count"] or self.needs_restart
+            if is_demoted or is_restart or desired["volume_gb"] != self._volume_gb:
+                self._health.reset()
+            self._volume_gb = desired["volume_gb"]
             if is_demoted or is_restart or not self._is_running():
                 self._stop_server()
             data_volume.mount(device, may_format=desired["is_new_volume"])
             try:
                 if device and not data_volume.grow_online(device):
                     self._stop_server()
-                    data_volume.grow_offline(device)
+                    with self._health.volume_lock:
+                        data_volume.grow_offline(device)
             finally:
                 self._reconcile()
             if device and data_volume.device_bytes(device) < desired["volume_gb"] * 1024 * MIB:
@@ -193,8 +209,16 @@ class DatabaseEngine(ABC):
     def observe(self) -> Mapping[str, Any]:
         # Read the role first, so that the position of a fenced primary is its final one.
         role = self._role
-        if role is None:
-            return {"healthy": False, "error": "The engine is not running."}
+        state: ObservedState = {"healthy": False, "error": "The engine is not running."}
+        if role is not None:
+            state = self._observe_server(role)
+        if not os.path.ismount(MOUNT_POINT):
+            return state
+        usage, fault = shutil.disk_usage(MOUNT_POINT), self._health.fault()
+        sizes = {"volume_used_bytes": usage.used, "volume_total_bytes": usage.total}
+        return {**state, **sizes, "fault": fault}
+
+    def _observe_server(self, role: Role) -> ObservedState:
         state: ObservedState
         try:
             state = self._probe()
@@ -202,12 +226,12 @@ class DatabaseEngine(ABC):
             state.update({"healthy": True, "role": role})
         except (EngineError, OSError) as error:
             state = {"healthy": False, "error": str(error)[:500]}
+        self._health.record(is_healthy=state["healthy"])
         state["object_error"] = self._object_error
         is_retry_due = self._retry_s is not None and time.monotonic() > self._retry_s
         if is_retry_due or self.needs_restart or not self._is_running():
             threading.Thread(target=self._recover, daemon=True).start()
-        usage = shutil.disk_usage(MOUNT_POINT)
-        return state | {"volume_used_bytes": usage.used, "volume_total_bytes": usage.total}
+        return state
 
     def stop(self) -> None:
         self._is_stopping = True
@@ -224,6 +248,9 @@ class DatabaseEngine(ABC):
                 cleanup.close()
                 process, client = self._process, self.connect(OBSERVE_TIMEOUT_S)
                 cleanup.enter_context(client)
+            elif time.monotonic() > self._login_s + LOGIN_INTERVAL_S:
+                self.connect(OBSERVE_TIMEOUT_S).close()
+                self._login_s = time.monotonic()
             state = self.inspect(client)
             cleanup.pop_all()
         self._probe_session = process, client
@@ -248,19 +275,32 @@ class DatabaseEngine(ABC):
         return self._process is not None and self._process.poll() is None
 
     def _stop_server(self) -> None:
-        """Stop the server, which an earlier agent process may have started."""
+        """Stop the server, which an earlier agent process may have started.
+
+        A server that does not stop in time is killed, and recovers from its log at the next start.
+        """
         self._role = None
+        self._signal_processes(signal.SIGCONT)
         with suppress(FileNotFoundError, ProcessLookupError):
             pid = int(PID_FILE.read_text())
             if Path(f"/proc/{pid}/comm").read_text().strip() == self.process_name:
                 with os.fdopen(os.pidfd_open(pid)) as process:
                     signal.pidfd_send_signal(process.fileno(), self.stop_signal)
-                    if not select.select([process], [], [], APPLY_TIMEOUT_S)[0]:
-                        signal.pidfd_send_signal(process.fileno(), signal.SIGKILL)
-                        select.select([process], [], [])
+                    select.select([process], [], [], STOP_TIMEOUT_S)
+        # A child that outlives PostgreSQL's main process would prevent every later start.
+        deadline_s = time.monotonic() + KILL_TIMEOUT_S
+        while self._signal_processes(signal.SIGKILL):
+            if time.monotonic() > deadline_s:
+                raise EngineError(f"{self.process_name} cannot be killed. Reboot the instance.")
+            time.sleep(0.05)
         if self._process:
-            self._process.wait(APPLY_TIMEOUT_S)
+            self._process.wait(KILL_TIMEOUT_S)
         self._may_be_writable = self.needs_restart = False
+
+    def _signal_processes(self, number: signal.Signals) -> bool:
+        """Send a signal to the live processes of the server's user. Return True if it has any."""
+        options = f"-{number:d}", "--count", "--runstates=D,R,S,T,t", f"--uid={self.os_user}"
+        return int(run("pkill", *options, accept=(0, 1)).split()[-1]) > 0
 
     def signal_server(self, number: signal.Signals) -> None:
         """Send a signal to the running server."""
@@ -394,6 +434,7 @@ class DatabaseEngine(ABC):
         has_run_tombstones = self._run_tombstones(client, ledger, save)
         for database in desired["databases"]:
             ensure(f"database {database['name']}", "", self.create_database, database)
+        grant_ids = desired.get("grant_ids", {})  # The state that an older release stored has none.
         for user in desired["users"]:
             name, host, grants = f"user {user['name']}", user["host"], user["databases"]
             if (password := user["password"]) is not None:
@@ -401,13 +442,27 @@ class DatabaseEngine(ABC):
                 ensure(name, f"password {host}", self.set_password, user["name"], host, password)
             if any(f"database {database}" in changed for database in grants):
                 digests.pop(digest(name, f"grants {host}"), None)
-            ensure(name, f"grants {host}", self.add_grants, user["name"], host, grants)
+            ensure(name, f"grants {host}", self._add_grants, user["name"], host, grants)
+            for granted, grant_id in grant_ids.get(user["name"], {}).items():
+                if granted in grants:
+                    inputs[name, aspect := f"grant {host} {granted}"] = grant_id
+                    ensure(name, aspect, self._repeat_grant, user["name"], host, granted)
         ledger["digests"] = {key: value for key, value in digests.items() if key in keys}
         if changed and not has_run_tombstones:
             ledger["failure"] = ""
         self._object_error = "; ".join(filter(None, [ledger["failure"], *errors.values()]))[:800]
         self._retry_s = time.monotonic() + OBJECT_RETRY_S if errors else None
         save()
+
+    def _add_grants(self, client: Client, name: str, host: str, databases: list[str]) -> None:
+        """Grant the databases that a user lacks. Rights that SQL revoked in others stay revoked."""
+        if (granted := self.granted_databases(client, name, host)) is not None:
+            for database in set(databases) - granted:
+                self.grant(client, name, host, database)
+
+    def _repeat_grant(self, client: Client, name: str, host: str, database: str) -> None:
+        if self.granted_databases(client, name, host) is not None:
+            self.grant(client, name, host, database)
 
     def _run_tombstones(self, client: Client, ledger: Ledger, save: Callable[[], None]) -> bool:
         """Run the new tombstones, and return True if there are any.
@@ -416,8 +471,7 @@ class DatabaseEngine(ABC):
         """
         tombstones, done = self.desired["tombstones"], set(ledger["tombstones"])
         pending = [tombstone for tombstone in tombstones if tombstone["id"] not in done]
-        if pending:
-            ledger["tombstones"] = [entry["id"] for entry in tombstones if entry["id"] in done]
+        del ledger["tombstones"][:-LEDGER_TOMBSTONES_MAX]
         failures: list[str] = []
         for tombstone in pending:
             kind, host = tombstone["kind"], tombstone["host"]

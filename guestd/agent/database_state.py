@@ -73,6 +73,7 @@ class DesiredState(TypedDict):
         instance_id: A volume that carries another ID is a clone, and loses its source's slots.
         is_new_volume: Permits formatting a blank volume and initializing the engine on it.
         volume_gb: The agent waits until the device has this size, and grows the file system.
+        grant_ids: A value for some grants, by user and database. A change grants all rights again.
         root_password: None preserves the password.
         root_password_id: The equivalent of a user's `password_id`.
         settings: Values that `databased.datastores` has validated.
@@ -87,6 +88,7 @@ class DesiredState(TypedDict):
     volume_gb: int
     databases: list[Database]
     users: list[User]
+    grant_ids: dict[str, dict[str, str]]
     tombstones: list[Tombstone]
     root_enabled: bool
     root_password: str | None
@@ -114,6 +116,7 @@ class ObservedState(TypedDict, total=False):
     Attributes:
         healthy: True if the engine answered the queries for this report.
         error: The reason why the engine is not healthy.
+        fault: The reason why clients cannot rely on the engine even if it is healthy, or "".
         object_error: The errors of databases, users and tombstones. They fail no generation.
         role: The role that is in effect.
         position: The log position (LSN or GTID sequence number). It is comparable between a
@@ -126,6 +129,7 @@ class ObservedState(TypedDict, total=False):
 
     healthy: bool
     error: str
+    fault: str
     object_error: str
     version: str
     role: Role

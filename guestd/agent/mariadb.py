@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import ipaddress
 import re
+import shutil
 import signal
 from contextlib import suppress
 from pathlib import Path
@@ -32,12 +33,15 @@ from .database_state import (
     Tombstone,
 )
 from .engine import Machine
+from .loop import log
 from .sql_clients import Client, MariadbClient, quote
 
 CONFIG_FILE = RUN_DIRECTORY / "my.cnf"
 SOCKET = RUN_DIRECTORY / "mariadb.sock"
 ROOT = f"'{ROOT_USER}'@'%'"
 LEDGER_TABLE = "ringstack_ledger"
+ZONE_DIRECTORY = Path("/usr/share/zoneinfo")
+ZONE_LOAD_BYTES = 128 * MIB  # With less free space, loading time zones could wait for space.
 LOG_FILE_OPTION = "--innodb-log-file-size=64M"
 RESTART_SETTINGS = frozenset(
     {"innodb_buffer_pool_size", "innodb_log_buffer_size", "innodb_open_files", "performance_schema"}
@@ -153,8 +157,8 @@ class MariaDB(DatabaseEngine):
 
     def prepare_start(self, *, is_clone: bool, is_first_start: bool) -> list[str]:
         # Each start discards the replication state, so a clone never contacts an earlier source.
-        log = self.directory / "log"
-        for path in (*log.glob("relay*"), *RUN_DIRECTORY.glob("*.info")):
+        logs = self.directory / "log"
+        for path in (*logs.glob("relay*"), *RUN_DIRECTORY.glob("*.info")):
             path.unlink()
         self._source = None
         # A collation that contradicts the character set would prevent the start.
@@ -175,7 +179,7 @@ class MariaDB(DatabaseEngine):
             "enforce_storage_engine": "InnoDB",  # A clone loses the rows of other engines.
             "read_only": 1,
             "server_id": int(digest(self.desired["instance_id"]), 16) % (2**32 - 1) + 1,
-            "log_bin": f"{log}/binlog",
+            "log_bin": f"{logs}/binlog",
             "binlog_format": "ROW",
             "max_binlog_size": 16 * MIB,
             "slave_connections_needed_for_purge": 0,
@@ -186,7 +190,7 @@ class MariaDB(DatabaseEngine):
             "innodb_flush_log_at_trx_commit": 1,
             "skip_slave_start": 1,
             "slave_net_timeout": 30,
-            "relay_log": f"{log}/relay",
+            "relay_log": f"{logs}/relay",
             "relay_log_space_limit": self.desired["volume_gb"] * 128 * MIB,
             "master_info_file": f"{RUN_DIRECTORY}/master.info",
             "relay_log_info_file": f"{RUN_DIRECTORY}/relay.info",
@@ -211,6 +215,28 @@ class MariaDB(DatabaseEngine):
                 elif settings[name] != active.get(name):
                     client.query(f"SET GLOBAL {quote(name, '`')} = {_literal(settings[name])}")
                     active[name] = settings[name]
+        try:
+            self._load_time_zones()
+        except (EngineError, OSError) as error:  # The server is useful without them.
+            log(f"could not load the time zones; the next change retries: {error}")
+
+    def _load_time_zones(self) -> None:
+        """Fill the time zone tables from the image, unless they have its version.
+
+        Each server loads its own without logging, so the position of a fenced primary stays final.
+        """
+        marker, names = self.directory / "time-zones", sorted(ZONE_DIRECTORY.iterdir())
+        version = digest((ZONE_DIRECTORY / "tzdata.zi").read_text(), [*map(str, names)])
+        if marker.exists() and marker.read_text() == version:
+            return
+        if shutil.disk_usage(MOUNT_POINT).free > ZONE_LOAD_BYTES:
+            session = "SET sql_mode = '', autocommit = 1, max_statement_time = 0"
+            script = (
+                f"mariadb-tzinfo-to-sql --skip-write-binlog {ZONE_DIRECTORY} | mariadb"
+                f' --no-defaults --skip-ssl --socket={SOCKET} --init-command="{session}" mysql'
+            )
+            run("timeout", str(5 * APPLY_TIMEOUT_S), "bash", "-o", "pipefail", "-c", script)
+            write_file(marker, version)
 
     def connect(self, timeout_s: float = APPLY_TIMEOUT_S) -> Client:
         client = MariadbClient(SOCKET, timeout_s + 5)
@@ -304,10 +330,13 @@ class MariaDB(DatabaseEngine):
         verb = "ALTER" if _grants(client, name, host) else "CREATE"
         client.query(f"{verb} USER {_account(name, host)} {_identified_by(password)}")
 
-    def add_grants(self, client: Client, name: str, host: str, databases: list[str]) -> None:
-        granted, patterns = set(_grants(client, name, host)), set(map(_pattern, databases))
-        for pattern in patterns - granted if granted else ():
-            client.query(f"GRANT ALL ON {quote(pattern, '`')}.* TO {_account(name, host)}")
+    def granted_databases(self, client: Client, name: str, host: str) -> set[str] | None:
+        patterns = set(_grants(client, name, host))
+        names = {pattern.replace("\\", "") for pattern in patterns}
+        return {database for database in names if _pattern(database) in patterns} if names else None
+
+    def grant(self, client: Client, name: str, host: str, database: str) -> None:
+        client.query(f"GRANT ALL ON {quote(_pattern(database), '`')}.* TO {_account(name, host)}")
 
     def inspect(self, client: Client) -> ObservedState:
         status = client.query(STATUS_QUERY)[0]

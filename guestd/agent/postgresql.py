@@ -290,7 +290,8 @@ class PostgreSQL(DatabaseEngine):
             encoding = database["character_set"] or "UTF8"
             collation = database["collate"] or ("C.UTF-8" if encoding == "UTF8" else "C")
             locale = f"LOCALE {quote(collation)}"
-            if collation == "en_US.UTF-8":  # The image has no libc locales.
+            if collation == "en_US.UTF-8" and not Path("/usr/lib/locale/en_US.utf8").exists():
+                # The images of older releases have no libc locales.
                 locale = "LOCALE_PROVIDER icu ICU_LOCALE 'en-US'"
             client.query(
                 f"CREATE DATABASE {target} OWNER {ROOT_USER} TEMPLATE template0"
@@ -305,16 +306,16 @@ class PostgreSQL(DatabaseEngine):
         else:
             client.query(f"CREATE {role} ADMIN {ROOT_USER}")
 
-    def add_grants(self, client: Client, name: str, host: str, databases: list[str]) -> None:
+    def granted_databases(self, client: Client, name: str, host: str) -> set[str] | None:
         rows = client.query(f"{GRANTS_QUERY} WHERE rolname = {quote(name)}")
-        if not rows:
-            return
-        granted, role = {row["db"] for row in rows} - {""}, _identifier(name)
-        for database in set(databases).intersection(client.column(DATABASES_QUERY)) - granted:
+        return {row["db"] for row in rows} if rows else None
+
+    def grant(self, client: Client, name: str, host: str, database: str) -> None:
+        if client.query(f"{DATABASES_QUERY} AND datname = {quote(database)}"):
             with self.connect(database=database) as session:
                 if session.query("SELECT 1 FROM pg_namespace WHERE nspname = 'public'"):
-                    session.query(f"GRANT ALL ON SCHEMA public TO {role}")
-            client.query(f"GRANT ALL ON DATABASE {_identifier(database)} TO {role}")
+                    session.query(f"GRANT ALL ON SCHEMA public TO {_identifier(name)}")
+            client.query(f"GRANT ALL ON DATABASE {_identifier(database)} TO {_identifier(name)}")
 
     def inspect(self, client: Client) -> ObservedState:
         status = client.query(STATUS_QUERY)[0]

@@ -47,7 +47,7 @@ def test_pages_without_images_explain_the_next_step(own_site: ConsoleHarness) ->
     names = admin.get(path).values("//main//input[@inputmode]/@name")
     fields = {name: "7" for name in names if name.startswith(("Databases.", "Spark."))}
     page = admin.post(path, **fields)
-    assert (page.status, len(fields)) == (200, 9)
+    assert (page.status, len(fields)) == (200, 10)
     assert {page.values(f"//input[@name='{name}']/@value")[0] for name in fields} == {"7"}
 
 

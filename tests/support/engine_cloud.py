@@ -103,14 +103,14 @@ class EngineCloud(RunningCloud):
 
         return asyncio.run(send())
 
-    def add_image(self, engine: str) -> None:
+    def add_image(self, engine: str, project_id: str = "") -> None:
         """Build an engine's image if it is not cached, and add it to the cloud."""
         if self.qemu:
             self.images[engine] = json.loads(self.command("image", "build", engine, "--json"))
             return
         files, disk = engine_image.ensure_files(engine, print), self.data.parent / f"{engine}.raw"
         disk.write_bytes(bytes(files.root).ljust(1 << 20, b"\0"))
-        project_id = asyncio.run(service_project_id(self.installation))
+        project_id = project_id or asyncio.run(service_project_id(self.installation))
         console = Console(file=io.StringIO())
         self.images[engine] = asyncio.run(
             publish_engine(self.installation, project_id, files, disk, console)
@@ -190,13 +190,19 @@ def engine_cloud(
     *,
     qemu: bool = False,
     options: Sequence[str] = (),
+    source: Path | None = None,
 ) -> Iterator[EngineCloud]:
-    """Provide a cloud with the images of `engines`; `options` are those of `ringstack up`."""
+    """Provide a cloud with the images of `engines`; `options` are those of `ringstack up`.
+
+    `source` is the tree of another release, with its tests, on which the cloud starts.
+    """
     find_system_tools()
     with tool_install.install_lock():
         compute_prerequisites.install()
     tool_install.debian(lambda: set() if shutil.which("nbdfuse") else {"libnbd-bin", "fuse3"})
     cloud = EngineCloud(directory / "data", qemu=qemu)
+    if source:
+        cloud.inside = ("env", f"PYTHONPATH={source}:{source}/tests/support/namespace_site")
     try:
         cloud.up(*options, guests=True)
         default_resources.wait_for_host(cloud.installation)

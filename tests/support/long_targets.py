@@ -193,6 +193,10 @@ TARGETS = {
         "The agent's engines with real PostgreSQL and MariaDB, in namespaces",
         "system/test_database_engines.py",
     ),
+    "database-service": Target(
+        "Frozen engines, full volumes, the history quota and an upgrade, in namespaces",
+        "system/test_database_service.py",
+    ),
     "tempest-api": Target(
         "Tempest's API suites",
         """api/test_tempest.py api/test_tempest_compute.py api/test_tempest_image.py

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shutil
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -28,12 +29,14 @@ def upgrade():
 """
 
 
-def export_previous_release(directory: Path) -> Path:
+def export_previous_release(
+    directory: Path, revision: str = PREVIOUS_REVISION, omitted: Sequence[str] = ("tests", "docs")
+) -> Path:
     """Export the previous release into an empty directory, or skip the test without git history."""
-    command = ["git", "-C", ROOT, "archive", PREVIOUS_REVISION, "--", ".", ":!tests", ":!docs"]
+    command = ["git", "-C", ROOT, "archive", revision, "--", ".", *(f":!{n}" for n in omitted)]
     export = subprocess.run(command, capture_output=True, check=False)
     if export.returncode:
-        pytest.skip(f"cannot export {PREVIOUS_REVISION}: {export.stderr.decode()}")
+        pytest.skip(f"cannot export {revision}: {export.stderr.decode()}")
     subprocess.run(["tar", "-x", "-C", directory], input=export.stdout, check=True)
     return directory
 

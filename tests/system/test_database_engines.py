@@ -513,3 +513,53 @@ def test_promotion_loses_no_commit_and_has_one_writer(primary: Guest) -> None:
     candidate.apply(replica_ids=[primary.id])
     for guest in (candidate, other):
         guest.sql("INSERT INTO t VALUES (-3)")
+
+
+def test_image_has_the_time_zones_and_locales_that_clients_assume(primary: Guest) -> None:
+    if primary.lab.engine == "mariadb":
+        replica = add_replica(primary)
+        for guest in primary, replica, Guest(primary.lab, primary):
+            guest.apply()
+            query = "SELECT convert_tz('2026-01-01 12:00', 'US/Eastern', 'Asia/Calcutta')"
+            assert guest.sql(f"SET time_zone = 'Europe/Kiev'; {query}") == "2026-01-01 22:30:00"
+        return
+    assert primary.sql("SET timezone = 'Asia/Calcutta'; SET timezone = 'US/Eastern'") == ""
+    for number, locale in enumerate(("en_US.UTF-8", "de_DE.utf8")):
+        primary.sql(f"CREATE DATABASE d{number} TEMPLATE template0 LOCALE '{locale}'")
+    assert primary.sql("SELECT 'a' < 'B' COLLATE \"en_US\"") == "t"
+
+
+@pytest.mark.parametrize("lab", ["postgresql"], indirect=True)
+def test_repeated_grant_restores_the_rights_of_that_database_only(primary: Guest) -> None:
+    ann = user("ann", "x", "app", "other")
+    primary.apply(databases=[database("app"), database("other")], users=[ann])
+    for grant_id in "1", "2":
+        for name in "app", "other":
+            primary.sql(
+                "DROP SCHEMA public CASCADE; CREATE SCHEMA public", "root", ROOT_PASSWORD, name
+            )
+        primary.apply(grant_ids={"ann": {"app": grant_id}})
+        primary.sql("CREATE TABLE a (id int)", "ann", "x", "app")
+        primary.rejection("CREATE TABLE a (id int)", "ann", "x", "other")
+
+
+def test_branch_skips_a_deletion_that_ran_before_a_later_one(primary: Guest) -> None:
+    first = tombstone("database", "app")
+    primary.apply(tombstones=[first])
+    primary.sql("CREATE TABLE t (id int); INSERT INTO t VALUES (1)")
+    primary.apply(tombstones=[tombstone("user", "ann")])
+    branch = Guest(primary.lab, primary)
+    branch.apply(databases=[database("app")], tombstones=[first])
+    assert row_count(branch) == 1
+
+
+def test_repeated_crashes_and_an_unwritable_volume_are_faults(primary: Guest) -> None:
+    for _ in range(3):
+        assert primary.call("observe")["fault"] == ""
+        primary.shell("kill -KILL $(cat /run/database.pid)")
+        until(lambda: not primary.call("observe")["healthy"], "the report of the crash")
+        until(lambda: primary.call("observe")["healthy"], "the automatic restart")
+    assert "crashed" in primary.call("observe")["fault"]
+    assert primary.apply(restart_count=1)["fault"] == ""
+    primary.shell("mount -o remount,abort /data")
+    until(lambda: "rejects writes" in primary.call("observe")["fault"], "the failed write")

@@ -52,6 +52,7 @@ RESOURCES = {
     "Databases": (
         Resource("instances", "Database instances"),
         Resource("volumes", "Database storage", "GB"),
+        Resource("history", "Database history", "GB"),
         Resource("ram", "Database memory", "GB", 1024),
         Resource("backups", "Database backups"),
     ),

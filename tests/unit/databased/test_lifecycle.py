@@ -12,6 +12,8 @@ from blockd.tables.backup import backup as block_backup
 from blockd.tables.volume import volume
 from core.timestamps import SECOND_US, format_microseconds, format_naive, format_seconds
 from databased import tables
+from databased.datastores import GIB
+from databased.lifecycle.history import fair_limit
 from meterd.accounting.billable_resources import billable_resources
 from networkd.tables.router import floatingip
 from networkd.tables.security_group import security_group_rule
@@ -354,3 +356,86 @@ def test_last_backup_of_a_failed_instance_does_not_expire(cloud: LifecycleHarnes
     assert [row["status"] for row in cloud.table(tables.backup)] == ["COMPLETED"]
     cloud.send("DELETE", f"/instances/{instance_id}")
     cloud.assert_nothing_remains()
+
+
+@pytest.mark.long
+def test_copies_receive_the_deletions_that_their_source_has_not_run(
+    cloud: LifecycleHarness,
+) -> None:
+    source = cloud.create(**CONTENTS)
+    cloud.engines[source].is_silent = True
+    cloud.send("DELETE", f"/instances/{source}/users/alice")
+    moment = format_microseconds(cloud.databases.now_us())
+    points = [
+        {"instanceRef": source},
+        {"instanceRef": source, "time": moment},
+        {"backupRef": cloud.back_up(source, storage_driver="cinder")},
+    ]
+    for point in points:
+        assert cloud.engines[cloud.create(restorePoint=point)].deleted_names == {"alice"}
+
+
+@pytest.mark.long
+def test_deletions_stay_pending_until_every_replica_has_them(cloud: LifecycleHarness) -> None:
+    cloud.is_writing = True
+    primary = cloud.create(**CONTENTS)
+    lagging, current = cloud.create(replica_of=primary), cloud.create(replica_of=primary)
+    cloud.engines[lagging].is_stalled = True
+    cloud.send("DELETE", f"/instances/{primary}/users/alice")
+    cloud.wait(30)
+    branch = cloud.create(restorePoint={"instanceRef": lagging})
+    cloud.send("PUT", f"/instances/{lagging}", {"instance": {"replica_of": ""}})
+    cloud.settle()
+    assert cloud.engines[branch].deleted_names == cloud.engines[lagging].deleted_names == {"alice"}
+    assert cloud.row(current)["replica_of"] == primary
+    cloud.wait_until(lambda: not any(row["tombstones"] for row in cloud.table(tables.instance)), 30)
+
+
+@pytest.mark.long
+def test_restart_that_hangs_blocks_neither_a_resize_nor_a_reboot(cloud: LifecycleHarness) -> None:
+    instance_id = cloud.create()
+    path, behaviour = f"/instances/{instance_id}", cloud.behaviour
+    cloud.behaviour = None
+    cloud.wait(100)
+    view = cloud.send("GET", path)["instance"]
+    assert (view["status"], view["operating_status"]) == ("ERROR", "UNKNOWN")
+    assert cloud.action(instance_id, "restart").status == 202
+    assert cloud.action(instance_id, "resize", {"volume": {"size": 2}}).status == 202
+    cloud.wait_until(lambda: cloud.row(instance_id)["step"] == "settle", 30)
+    cloud.send("POST", f"/mgmt{path}/action", {"reboot": {}}, who="admin")
+    cloud.behaviour = behaviour
+    cloud.settle()
+    view = cloud.send("GET", path)["instance"]
+    assert (view["status"], view["volume"]["size"]) == ("ACTIVE", 2)
+
+
+def test_history_quota_is_shared_fairly() -> None:
+    assert fair_limit(8 * GIB, []) == 8 * GIB
+    assert fair_limit(8 * GIB, [0, GIB]) == 7 * GIB  # It gets the space that others leave.
+    assert fair_limit(8 * GIB, [8 * GIB]) == 4 * GIB  # A full quota does not starve a new volume.
+    assert fair_limit(9 * GIB, [GIB, 20 * GIB]) == 4 * GIB
+    assert fair_limit(0, [0]) == 0
+
+
+def test_history_counts_against_the_quota(cloud: LifecycleHarness) -> None:
+    instance_id = cloud.create()
+    engine_id = cloud.row(cloud.row(instance_id)["volume_id"], volume)["engine_id"]
+    path, quotas = f"/instances/{instance_id}", f"/mgmt/quotas/{PROJECTS['demo']}"
+    disk = cloud.run(cloud.volumes.service.volumes.attach(engine_id, "test"))
+    for number in range(3):
+        cloud.wait(2)
+        cloud.run(disk.write(0, bytes([number]) * 4096, durable=True))
+    cloud.wait(11)
+    before = cloud.send("GET", path)["instance"]
+    assert before["history_bytes"] == 2 * 4096
+    usage = {"resource": "history", "limit": 40, "in_use": 1, "reserved": 0}
+    assert usage in cloud.send("GET", quotas)["quotas"]
+    cloud.send("PUT", quotas, {"quotas": {"history": 0}}, who="admin")
+    cloud.wait(11)
+    after = cloud.send("GET", path)["instance"]
+    assert (after["status"], after["history_bytes"]) == ("ACTIVE", 0)
+    assert after["restore_window"]["earliest"] > before["restore_window"]["earliest"]
+    point = {"instanceRef": instance_id, "time": before["restore_window"]["earliest"]}
+    body = {"instance": {"name": "copy", "restorePoint": point}}
+    assert cloud.api("POST", "/instances", body).status == 400
+    assert bytes(cloud.run(disk.read(0, 1))) == b"\2"

@@ -293,3 +293,41 @@ def test_other_projects_and_readers_change_nothing(trove: Trove) -> None:
             trove.send(403 if "quotas" in request else 404, request, body, who="other")
     trove.wait_until(lambda: trove.show(trove.main)["status"] == "ACTIVE")
     assert [row["status"] for row in trove.show(f"{trove.main}/backups")] == ["COMPLETED"]
+
+
+@pytest.mark.parametrize(
+    ("report", "operating_status", "reason"),
+    [
+        ({"healthy": False, "error": "timed out"}, "SHUTDOWN", "timed out"),
+        ({"volume_used_bytes": 990 << 20, "volume_total_bytes": 1 << 30}, "RUNNING", "is full"),
+        ({"fault": "The engine has crashed."}, "RUNNING", "has crashed"),
+    ],
+)
+def test_status_describes_the_service(
+    trove: Trove, report: JsonObject, operating_status: str, reason: str
+) -> None:
+    trove.extra_report = report
+    trove.wait(2)
+    view = trove.show(trove.main)
+    assert (view["status"], view["operating_status"]) == ("ERROR", operating_status)
+    assert reason in view["fault"]["message"]
+    assert "ERROR" in {entry["status"] for entry in trove.show("/instances")}
+    trove.extra_report = {}
+    trove.wait(2)
+    view = trove.show(trove.main)
+    assert (view["status"], view["operating_status"], "fault" in view) == (
+        "ACTIVE",
+        "HEALTHY",
+        False,
+    )
+
+
+def test_each_grant_request_reaches_the_agent(trove: Trove) -> None:
+    user = {"name": "twice", "password": "a secret", "databases": [SHOP]}
+    trove.send(202, f"POST {trove.main}/users", {"users": [user]})
+    grant_ids = set()
+    for _ in range(2):
+        trove.send(202, f"PUT {trove.main}/users/twice/databases", {"databases": [SHOP]})
+        grant_ids.add(trove.desired["grant_ids"]["twice"]["shop"])
+    assert len(grant_ids) == 2
+    trove.send(202, f"DELETE {trove.main}/users/twice")
