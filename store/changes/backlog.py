@@ -18,6 +18,7 @@ RETENTION_US = 14 * 86_400 * 1_000_000  # The longest retention of a message in 
 LEASE_US = 6_000_000
 RETRY_MIN_US, RETRY_MAX_US = 1_000_000, 60_000_000
 ERROR_CHARS_MAX = 300
+FAILURES_MAX = RETENTION_US // (RETRY_MAX_US + LEASE_US)
 
 
 class Address(msgspec.Struct, array_like=True, frozen=True):
@@ -59,6 +60,7 @@ class Backlog(msgspec.Struct, array_like=True, frozen=True):
         position: The number of changes that have left the backlog.
         holder: The process that delivers until `until_us`. With 0, no process does until then.
         error: The reason why the last delivery failed, or "" if it succeeded.
+        failures: The number of failed deliveries since the last successful one.
     """
 
     address: Address
@@ -69,6 +71,7 @@ class Backlog(msgspec.Struct, array_like=True, frozen=True):
     holder: int = 0
     until_us: int = 0
     error: str = ""
+    failures: int = 0
 
     @property
     def tail_position(self) -> int:
@@ -148,4 +151,13 @@ def leased(backlog: Backlog, process: int, now_us: int) -> Backlog:
 def postponed(backlog: Backlog, error: str, now_us: int) -> Backlog:
     """Return the backlog after a failed delivery. The delay grows with the age of the backlog."""
     delay_us = min(max((now_us - backlog.status.oldest_us) // 10, RETRY_MIN_US), RETRY_MAX_US)
-    return replace(backlog, holder=0, until_us=now_us + delay_us, error=error[:ERROR_CHARS_MAX])
+    backlog = replace(backlog, error=error[:ERROR_CHARS_MAX], failures=backlog.failures + 1)
+    return replace(backlog, holder=0, until_us=now_us + delay_us)
+
+
+def has_expired(backlog: Backlog, change: Change, now_us: int) -> bool:
+    """Return True if a change that cannot be delivered is old enough to be dropped.
+
+    The number of failures must confirm the age, because a clock can jump.
+    """
+    return backlog.failures >= FAILURES_MAX and now_us - change.time_us >= RETENTION_US

@@ -99,7 +99,7 @@ class Delivery:
             drop_reason = error.message
         except RingstackError as error:
             now_us, message = self._env.wall_us(), error.message
-            if now_us - changes[-1].time_us < backlogs.RETENTION_US:
+            if not backlogs.has_expired(source, changes[-1], now_us):
                 return await self._store.update(
                     address, lambda backlog: backlogs.postponed(backlog, message, now_us)
                 )
@@ -109,7 +109,7 @@ class Delivery:
 
         def acknowledge(backlog: Backlog) -> Backlog:
             rest = backlogs.acknowledged(backlog, source.id, source.position + count)
-            return self._leased(replace(rest, error=""))
+            return self._leased(rest if drop_reason else replace(rest, error="", failures=0))
 
         return await self._store.update(address, acknowledge)
 

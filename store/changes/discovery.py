@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 
 from core.errors import Moved, Unavailable
 from core.rpc.frame import Frame
@@ -18,22 +17,17 @@ PAGE_ROWS = 500
 TIMEOUT_S = 5.0
 
 
-async def rows_of_device(target: Target) -> AsyncIterator[wire.ExpiredRow]:
-    """Yield one device's registers with pending changes, or raise Unavailable.
+async def rows_of_device(target: Target, cursor: bytes) -> tuple[list[wire.ExpiredRow], bytes]:
+    """Return a page of one device's registers with pending changes, or raise Unavailable.
 
-    The rows are only hints, because the device may hold outdated or unconfirmed records.
+    The rows are only hints, because the device may hold outdated or unconfirmed records. The
+    second result is the cursor of the next page, or empty after the last page.
     """
-    cursor = b""
-    while True:
-        call = change_wire.PendingCall(PAGE_ROWS, cursor)
-        frame = await _call(target, wire.PENDING_CHANGES, wire.encode(call))
-        if frame.status != wire.OK:
-            return
-        for row in wire.decode_expired(frame.body):
-            yield row
-        cursor = bytes(frame.head)
-        if not cursor:
-            return
+    call = change_wire.PendingCall(PAGE_ROWS, cursor)
+    frame = await _call(target, wire.PENDING_CHANGES, wire.encode(call))
+    if frame.status != wire.OK:
+        return [], b""
+    return wire.decode_expired(frame.body), bytes(frame.head)
 
 
 async def changes_on_device(target: Target, row: wire.ExpiredRow) -> ChangeList | None:

@@ -274,8 +274,16 @@ class ChangeRecorder:
                     await self._recover_device(targets[device.id])
 
     async def _recover_device(self, target: Target) -> None:
+        cursor = b""
+        while True:
+            rows, cursor = await discovery.rows_of_device(target, cursor)
+            await self._recover_rows(target, rows)
+            if not cursor:
+                return
+
+    async def _recover_rows(self, target: Target, rows: Sequence[wire.ExpiredRow]) -> None:
         containers: dict[bytes, pending_changes.Container] = {}  # By range ID.
-        async for row in discovery.rows_of_device(target):
+        for row in rows:
             if row.stage == wire.RETIRED_STAGE:
                 continue
             if row.range_id not in containers:

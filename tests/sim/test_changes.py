@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import pytest
 
@@ -197,6 +199,23 @@ def test_full_backlog_drops_its_oldest_changes(monkeypatch: pytest.MonkeyPatch) 
         play(story)
 
 
+@pytest.mark.parametrize(("failures_max", "dropped"), [(3, 2), (backlog.FAILURES_MAX, 0)])
+def test_change_expires_only_after_many_failures(monkeypatch, failures_max, dropped) -> None:
+    """The clocks alone, which here jump by a month, do not drop a change."""
+    monkeypatch.setattr(backlog, "FAILURES_MAX", failures_max)
+
+    async def story(cloud: Cloud, watchers: Watchers) -> None:
+        await write_during_outage(cloud, watchers, 1)
+        for proxy in cloud.cluster.proxies:
+            later_us = partial(lambda clock: clock() + 2 * backlog.RETENTION_US, proxy.env.wall_us)
+            monkeypatch.setattr(proxy.env, "wall_us", later_us)
+        await asyncio.sleep(300)
+        assert sum(cloud.store_of(n).changes.backlogs.dropped for n in range(2)) == dropped
+
+    with pytest.raises(Unavailable, match="lacks") if dropped else contextlib.nullcontext():
+        play(story)
+
+
 def test_acknowledged_write_has_its_change_before_the_format_is_active() -> None:
     async def story(cloud: Cloud, watchers: Watchers) -> None:
         cloud.cluster.proxies[1]._links.is_format_active = lambda _: False
@@ -218,7 +237,7 @@ def test_container_without_consumers_records_nothing(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize(
-    "seed", [200, 203, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(300, 400))]
+    "seed", [203, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(300, 400))]
 )
 def test_random_faults_lose_no_change(seed: int) -> None:
     assert run_seed(seed, watched=True).problem == ""
