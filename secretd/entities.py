@@ -20,7 +20,7 @@ from core.sql.database import Connection
 from core.sql.paging import Column, fetch_page
 from core.sql.quota import check_limits
 from core.timestamps import format_naive_short, parse_query_time
-from secretd.service import Service, is_private
+from secretd.service import EntityAcl, Service, is_private
 from secretd.tables import Acl, EntityRow, Kind, entity
 
 ENTITIES_MAX = 1000  # Of each kind, per project.
@@ -84,7 +84,8 @@ class Entities(Component[Service]):
         row = await self._service.find(db, call.identity.project_id, call.variables["id"])
         if row is None or row["kind"] != self.kind:
             raise Fault(404, f"{self.kind.title()} not found.")
-        call.allow(of={"private": is_private(row, call.identity.user_id)})
+        is_change = call.route.method != "GET"
+        call.allow(of={"private": is_private(row, call.identity.user_id, is_change=is_change)})
         return row
 
     async def load(self, call: ApiRequest) -> EntityRow:
@@ -120,6 +121,7 @@ class Entities(Component[Service]):
             conditions += [_time_condition(name, term) for term in value.split(",", 3)]
         request = DIALECT.sorted_page(query, SORTS, entity.c.id)
         async with self._database.read() as db:
+            conditions.append(entity.c.id.not_in(await self._hidden_ids(db, call, conditions)))
             page = await fetch_page(db, sa.select(entity).where(*conditions), request)
             total = await rows.count(db, entity, *conditions)
         body: JsonObject = {f"{self.kind}s": [self.view(call, row) for row in page.rows]}
@@ -129,6 +131,16 @@ class Entities(Component[Service]):
         if offset:
             body["previous"] = page_url(url, query, offset=str(max(0, offset - limit)))
         return {**body, "total": total}
+
+    async def _hidden_ids(
+        self, db: Connection, call: ApiRequest, conditions: list[sa.ColumnElement[bool]]
+    ) -> list[str]:
+        """Return the IDs of the listed entities whose ACL denies the caller a GET."""
+        if call.is_allowed(f"{self.kind}:get", {"private": True}):
+            return []
+        query = rows.select_as(entity, EntityAcl).where(*conditions)
+        acls = await rows.fetch_as(db, EntityAcl, query)
+        return [row["id"] for row in acls if is_private(row, call.identity.user_id)]
 
     async def show(self, call: ApiRequest) -> JsonObject:
         return self.view(call, await self.load(call))

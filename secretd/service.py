@@ -7,6 +7,7 @@ import re
 import sys
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TypedDict
 
 import sqlalchemy as sa
 
@@ -18,7 +19,7 @@ from core.service.base import BaseService
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
-from secretd.tables import EntityRow, entity
+from secretd.tables import Acl, EntityRow, entity
 
 REFERENCE = re.compile(r"(?:.*/(secret|container)s/)?([0-9a-f-]{36})/?")
 PKCS12_HEADER = re.compile(rb"\x30(\x80|\x82..)\x02\x01\x03", re.DOTALL)  # A sequence, version 3.
@@ -76,9 +77,20 @@ class Service(BaseService):
         return base64.b64decode(self.vault.decrypt(f"secret/{row['id']}", row["payload"]))
 
 
-def is_private(row: EntityRow, user_id: str | None) -> bool:
-    """Return True if the entity's ACL excludes a user of its project."""
+class EntityAcl(TypedDict):
+    """The columns that decide whether an entity is private."""
+
+    id: str
+    creator_id: str
+    acl: Acl | None
+
+
+def is_private(row: EntityAcl, user_id: str | None, *, is_change: bool = False) -> bool:
+    """Return True if the entity's ACL excludes a user of its project.
+
+    The ACL's users may only read, so a private entity excludes them from a change.
+    """
     acl = row["acl"]
-    return bool(
-        acl and not acl["project_access"] and user_id not in {row["creator_id"], *acl["users"]}
-    )
+    if not acl or acl["project_access"] or user_id == row["creator_id"]:
+        return False
+    return is_change or user_id not in acl["users"]
