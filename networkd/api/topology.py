@@ -57,36 +57,34 @@ class Topology:
     async def show(self, call: ApiRequest) -> JsonObject:
         """Return the ID of the project's network, creating the topology if needed.
 
-        With `fields=dry-run`, only check that it could be created.
+        With `fields=dry-run`, only check that it could be created. A reader can only
+        get an existing topology.
         """
         name = self._project(call)
         dry_run = any(pair == ("fields", "dry-run") for pair in call.query.fields)
         async with self._service.database.write() as db:
-            topology_row = await self._find_topology(db, call, name)
-            if topology_row is None:
+            topology_row = await rows.first_by(db, TABLE, project_id=name)
+            if not topology_row or not await rows.by_id(
+                db, networks.TABLE, topology_row["network_id"]
+            ):
                 external, pools = await self._requirements(db)
                 if dry_run:
                     return self._render(name, "dry-run=pass")
+                call.allow("create_network", of={"project_id": name, "tenant_id": name})
+                if topology_row is not None:
+                    await self._remove_stale(db, call, topology_row)
                 topology_row = await self._create(db, call, name, external, pools)
             return self._render(name, "dry-run=pass" if dry_run else topology_row["network_id"])
 
-    async def _find_topology(
-        self, db: Connection, call: ApiRequest, name: str
-    ) -> TopologyRow | None:
-        """Return the project's topology row, or None.
-
-        If its network has been deleted, the stale topology is removed so that a new one can be
-        created.
-        """
-        topology_row = await rows.first_by(db, TABLE, project_id=name)
-        if topology_row is None or await rows.by_id(db, networks.TABLE, topology_row["network_id"]):
-            return topology_row
+    async def _remove_stale(
+        self, db: Connection, call: ApiRequest, topology_row: TopologyRow
+    ) -> None:
+        """Remove a topology whose network has been deleted, so that a new one can be created."""
         router = await rows.by_id(db, routers.TABLE, topology_row["router_id"])
         if router is not None and not await routers.get_interfaces(db, router["id"], INTERFACE):
             await self._routers.delete(db, call, router)
             await self._service.changes.add(db)
-        await rows.delete(db, TABLE, TABLE.c.project_id == name)
-        return None
+        await rows.delete(db, TABLE, TABLE.c.project_id == topology_row["project_id"])
 
     def _render(self, name: str, topology_id: str) -> JsonObject:
         return {
