@@ -7,17 +7,13 @@ from functools import partial
 from typing import Any, Protocol
 
 import msgspec
-import sqlalchemy as sa
 
 from authd.accounts import numbers, sessions
-from authd.assignment import grants
 from authd.authentication import authenticator
 from authd.basic_auth import basic_authenticator
 from authd.credential.access_keys import cached_key_lookup
 from authd.identity import users
-from authd.login.methods import find_user
-from authd.login.scope import EntityRef
-from authd.resource import domains, projects
+from authd.resource import projects
 from authd.service import Service
 from authd.stack_users import StackUsers
 from core.api.app import Authenticate
@@ -25,8 +21,6 @@ from core.auth.key_cache import KeyLookup
 from core.auth.service_token import ServiceIdentity, on_behalf
 from core.sql import rows
 from core.sql.database import Changes, Connection, Database
-
-NONE, MEMBER = frozenset[str](), frozenset({"member"})
 
 
 class IamActions(Protocol):
@@ -49,6 +43,7 @@ class IdentityAPI:
         revoked: The revocations that apply to tokens.
         stack_users: The users with which the guests of stacks log in.
         role_grants: The lookups of the services that use IAM roles, by service principal.
+        stack_owner_lookups: See `authd.service.Service`.
         issue_service_session: See `authd.accounts.sessions.issue_service_session`.
     """
 
@@ -60,6 +55,7 @@ class IdentityAPI:
         self.revoked = service.revoked
         self.stack_users = StackUsers(service)
         self.role_grants = service.role_grants
+        self.stack_owner_lookups = service.stack_owner_lookups
         self.issue_service_session = partial(sessions.issue_service_session, service)
 
     def token_authenticator(self, service_type: str, prefix: str) -> Authenticate:
@@ -126,37 +122,3 @@ def on_project_deleted(
                 await clean_up(db, project_id)
 
     database.accounting_hooks.append(on_changes)
-
-
-async def roles_of(db: Connection, project_id: str, user_id: str) -> frozenset[str]:
-    """Return the roles with which a user can currently modify a project.
-
-    The result is `{"member", "admin"}` for an administrator of this project. It is `{"member"}` for
-    a member of this project, and for a user with the `admin` role on another scope. It is empty for
-    all other users.
-    """
-    if await find_user(db, EntityRef(id=user_id)) is None:
-        return NONE
-    role_names = await _roles(db, user_id, "project", project_id)
-    if "admin" in role_names:
-        return MEMBER | {"admin"}
-    if "member" in role_names:
-        return MEMBER
-    table = grants.TABLE
-    scopes = sa.select(table.c.target, table.c.target_id).where(grants.applies_to_user(user_id))
-    for target, target_id in await rows.fetch_tuples(db, scopes.distinct()):
-        if "admin" in await _roles(db, user_id, target, target_id):
-            return MEMBER
-    return NONE
-
-
-async def _roles(db: Connection, user_id: str, target: str, target_id: str) -> set[str]:
-    """Return a user's role names on a target; none if the project is disabled."""
-    if target == "project":
-        project = await rows.by_id(db, projects.TABLE, target_id)
-        if project is None or not project["enabled"]:
-            return set()
-        domain = await rows.by_id(db, domains.TABLE, project["domain_id"] or project["id"])
-        if domain is None or not domain["enabled"]:
-            return set()
-    return {role["name"] for role in await grants.effective_roles(db, user_id, target, target_id)}

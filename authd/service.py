@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from authd.default_endpoints import Origins, origins_for
 from authd.federation.oidc import OpenIdConnect
@@ -12,6 +13,7 @@ from authd.login.known_addresses import KnownAddresses
 from authd.tables.account import MemberRow
 from authd.vault import Vault
 from core.api.call import ApiRequest
+from core.auth.issuer import Issuer
 from core.auth.keyring import Keyring
 from core.auth.revocation import RevocationList
 from core.installation import Config
@@ -21,8 +23,20 @@ from core.sql.database import Connection
 
 TOKEN_LIFETIME_S = 3600
 TREE_DEPTH_MAX = 5
-# Returns the role that a service's grant currently gives. See `authd.accounts.sessions`.
-RoleOfGrant = Callable[[Connection, str], Awaitable[MemberRow | None]]
+
+
+class RoleGrant(NamedTuple):
+    """The role that a service's grant currently gives. See `authd.accounts.sessions`.
+
+    Without an `issuer`, the grant belongs to the role's project.
+    """
+
+    role: MemberRow
+    issuer: Issuer | None = None
+
+
+RoleOfGrant = Callable[[Connection, str], Awaitable[RoleGrant | None]]
+StackOwnerOf = Callable[[Connection, str], Awaitable[Issuer | None]]
 
 
 @dataclass(frozen=True)
@@ -32,6 +46,7 @@ class Service(BaseService):
     Attributes:
         node_config: This node's settings if other nodes may serve the same catalog, or else None.
         role_grants: The lookup of each service that uses IAM roles, by service principal.
+        stack_owner_lookups: The orchestration service's `stack_owner_of`, if it is enabled.
     """
 
     keyring: Keyring
@@ -43,6 +58,14 @@ class Service(BaseService):
     settings: IdentitySettings = field(default_factory=IdentitySettings)
     node_config: Config | None = None
     role_grants: dict[str, RoleOfGrant] = field(default_factory=dict)
+    stack_owner_lookups: list[StackOwnerOf] = field(default_factory=list)
+
+    async def stack_owner_of(self, db: Connection, user_id: str) -> Issuer | None:
+        """Return the owner of a stack user's stack, or None if the stack has no active owner."""
+        for lookup in self.stack_owner_lookups:
+            if owner := await lookup(db, user_id):
+                return owner
+        return None
 
     def origins(self, call: ApiRequest) -> Origins | None:
         """Return the default endpoints' addresses for a request, or None if they are fixed."""

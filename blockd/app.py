@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from authd.assignment.owners import IsOwnerActive, is_owner_active
 from authd.identity_api import IdentityAPI
 from blockd.agent.client import DaemonNodes
 from blockd.api.discovery import Discovery
@@ -96,6 +97,7 @@ async def open_service(context: ServiceContext) -> Service:
         context.find(Nodes) or _open_nodes(context),
         context.require(ImageAPI),
         context.find(Chunks) or _open_chunks(context),
+        context.find(IsOwnerActive) or is_owner_active,
         context.callbacks,
     )
     await prepare(service)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from authd.assignment.owners import IsOwnerActive
 from blockd.contract import Chunks, Nodes
 from core.service.base import BaseService
 from core.sql.callbacks import Callbacks
@@ -23,6 +24,7 @@ class Service(BaseService):
     nodes: Nodes
     images: ImageAPI
     chunks: Chunks
+    is_owner_active: IsOwnerActive  # Decides whether a volume transfer can be accepted.
     callbacks: Callbacks = field(default_factory=Callbacks)
 
     @property

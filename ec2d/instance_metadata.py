@@ -14,6 +14,7 @@ import msgspec
 from authd.accounts import members
 from authd.accounts.sessions import SECOND_US, IssuedSession
 from authd.identity_api import IdentityAPI
+from authd.service import RoleGrant
 from authd.tables.account import MemberRow
 from computed.guest import metadata
 from computed.guest.metadata import MetadataInputs
@@ -102,7 +103,7 @@ class InstanceMetadata:
         self._identity.role_grants[PRINCIPAL] = self._role_of_grant
         self._service.database.accounting_hooks.append(self._end_associations)
 
-    async def _role_of_grant(self, db: Connection, grant: str) -> MemberRow | None:
+    async def _role_of_grant(self, db: Connection, grant: str) -> RoleGrant | None:
         row = await rows.by_id(db, server, grant.partition("/")[0])
         if row is None or row["deleted_us"]:
             return None
@@ -112,7 +113,7 @@ class InstanceMetadata:
         role = await members.role_of_profile(db, record["association"]["Id"])
         if role is None or grant != _grant(row["id"], record, role):
             return None
-        return role if _is_trusted(role) else None
+        return RoleGrant(role) if _is_trusted(role) else None
 
     async def _end_associations(self, db: Connection, changes: Changes) -> None:
         """Remove the profiles of deleted servers, and revoke the cached copies of their keys."""

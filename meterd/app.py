@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from authd.identity_api import roles_of
+from authd.assignment.owners import is_owner_active, roles_of
 from core.installation import api_url
 from core.rpc.queue_client import QueueClient
 from core.service.context import ServiceContext
@@ -47,6 +47,7 @@ async def open_service(context: ServiceContext) -> Service:
         context.find(Measures) or _open_measures(context),
         context.apps,
         roles_of,
+        is_owner_active,
         policy_dir=context.installation.policy,
         account_of=None if store is None else partial(get_account_usage, store),
         buckets_of=None if store is None else partial(list_bucket_names, store),

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
+from authd.assignment.owners import IsOwnerActive
 from core.api.context import RequestContext
 from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
@@ -61,6 +62,7 @@ class Service(base.BaseService):
     apps: InProcessClient  # Calls the other services through their public APIs.
     # Returns no roles for a user that has lost write access to the project.
     roles_of: RolesOf
+    is_owner_active: IsOwnerActive  # Decides whether an alarm's actions run.
     policy_dir: Path | None = None  # Directory of `metering.yaml` and `prices.yaml`.
     account_of: AccountOf | None = None  # None if there is no object store.
     buckets_of: BucketsOf | None = None  # None if there is no object store.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from core.auth.identity_wire import PrincipalName
+from core.auth.issuer import Issuer
 from proxy.access.principal import PrincipalIds
 
 
@@ -29,6 +30,13 @@ class Accounts(Protocol):
         """Resolve a policy's principal names to IDs. Raise Unavailable on failure."""
         ...
 
+    async def issuer_expiry_us(self, issuer: Issuer) -> int:
+        """Return the latest expiry of an issuer's bearer grants, or 0 if they have ended.
+
+        Raise Unavailable if the lookup fails.
+        """
+        ...
+
 
 class NullAccounts:
     """An `Accounts` implementation that resolves nothing, for background jobs."""
@@ -47,3 +55,8 @@ class NullAccounts:
         """Return an empty mapping, because no principal is known."""
         del principal_names
         return {}
+
+    async def issuer_expiry_us(self, issuer: Issuer) -> int:
+        """Return 0, because no issuer is known."""
+        del issuer
+        return 0

@@ -7,13 +7,16 @@ authenticator with fixed credentials.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple, Protocol
 
 from core.auth.access_rules import AccessRule, permits
 from core.auth.identity_client import IdentityLink
 from core.auth.identity_wire import KeyReply, PrincipalName
+from core.auth.issuer import SHARED_FORMAT, Issuer
 from core.auth.key_scope import STACK_USER_DOMAIN_ID, buckets_in
+from core.timestamps import TIME_US_MAX
 from proxy.access.principal import ACCOUNT_PREFIX, PrincipalIds
 from proxy.accounts import Accounts
 from proxy.caller import NO_IAM_ATTRIBUTES, AccessKey, IamAttributes, Identity, caller_of
@@ -60,12 +63,22 @@ class Authenticator(Accounts, Protocol):
         """
         ...
 
+    def checks_issuers(self) -> bool:
+        """Return False during an upgrade, while new grants must not record their issuer."""
+        ...
+
 
 class RpcAuthenticator:
-    """An authenticator backed by the identity service."""
+    """An authenticator backed by the identity service.
 
-    def __init__(self, link: IdentityLink) -> None:
+    `is_format_active` returns True if all nodes support a shared format.
+    """
+
+    def __init__(
+        self, link: IdentityLink, is_format_active: Callable[[int], bool] = lambda _: True
+    ) -> None:
         self._link = link
+        self._is_format_active = is_format_active
         self._converted: dict[str, tuple[KeyReply, AccessKey | None]] = {}
 
     async def identify(self, token: str) -> Identity:
@@ -96,6 +109,17 @@ class RpcAuthenticator:
     async def ids_of(self, principal_names: tuple[PrincipalName, ...]) -> PrincipalIds:
         """Resolve principal names without caching, because policies rarely change."""
         return await self._link.ids_of(principal_names) if principal_names else {}
+
+    def checks_issuers(self) -> bool:
+        """Return True if every node can verify and look up the issuer of a grant."""
+        return self._is_format_active(SHARED_FORMAT)
+
+    async def issuer_expiry_us(self, issuer: Issuer) -> int:
+        """Look up an issuer, which stays cached until a revocation affects it."""
+        if not self.checks_issuers():
+            return TIME_US_MAX
+        key = await self._link.issuer(issuer)
+        return 0 if key is None else key.ends_us or TIME_US_MAX
 
     async def access_key(self, access: str, token: str = "") -> AccessKey | None:
         """Look up an S3 access key, or return None if it is unknown.

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from core.auth.access_rules import AccessRule
 from core.auth.identity import Identity as Verified
+from core.auth.issuer import Issuer
 from core.auth.key_scope import MEMBER_ROLES, OPERATOR_ROLES, READER_ROLES
 from proxy.access.principal import ACCOUNT_PREFIX, Principal
 
@@ -61,6 +62,13 @@ class Identity(NamedTuple):
         """True if a Keystone role gives the caller full access to its project's queues."""
         has_role = self.verified is None or not MEMBER_ROLES.isdisjoint(self.verified.roles)
         return self.operator and has_role and self.iam.policies is None
+
+    @property
+    def issuer(self) -> Issuer:
+        """The issuer of the bearer grants that the caller creates."""
+        if self.verified is None:
+            return Issuer(self.account.removeprefix(ACCOUNT_PREFIX), self.user)
+        return Issuer.of(self.verified)
 
     @property
     def principal(self) -> Principal:

@@ -110,7 +110,7 @@ async def serve(data: Path, number: int) -> None:
         env,
         encrypted,
         config,
-        RpcAuthenticator(identity),
+        RpcAuthenticator(identity, cluster.is_format_active),
         metrics,
         access,
         is_healthy=cluster.is_mostly_reachable,

@@ -10,6 +10,7 @@ from functools import partial
 
 import msgspec
 
+from core.auth.issuer import Issuer
 from core.errors import Forbidden, NotFound, OverQuota, Refused, RingstackError
 from core.http.message import Request, Response
 from core.rpc.queue_events import EVENTS_PATH, POST_PATH, BucketEvents, Document
@@ -26,6 +27,7 @@ from queued.service import QueueService
 from queued.sns import queue_delivery
 from queued.sns.publisher import Publisher
 from queued.zaqar import metadata
+from queued.zaqar.issuers import url_expiry_us
 from queued.zaqar.posting import post_document
 from queued.zaqar.signed_urls import Grant
 
@@ -39,6 +41,7 @@ class InternalApi:
 
     def __init__(self, service: QueueService, authenticator: Authenticator, region: str) -> None:
         self._service = service
+        self._authenticator = authenticator
         self._accounts = AccountDirectory(authenticator)
         self._region = region
         self._publisher = Publisher(service, authenticator, region)
@@ -91,7 +94,16 @@ class InternalApi:
         project = self._service.project_for(request, document.project_id)
         account = await self._accounts.number_of(project.id)
         arn = Arn("sqs", self._region, account, document.queue)
-        return {"message_id": await project.run(partial(_post, document, arn))}
+        if document.signed_url is not None:
+            grant = await project.run(partial(_verify_url, document))
+            try:
+                await url_expiry_us(self._authenticator, grant, document.signed_url.signature)
+            except Refused as error:
+                raise Forbidden("BadSignature", error.message) from None
+        issuer = ""
+        if self._authenticator.checks_issuers():
+            issuer = Issuer(project.id, document.user_id).encode()
+        return {"message_id": await project.run(partial(_post, document, arn, issuer))}
 
 
 def _authorize(
@@ -121,14 +133,20 @@ def _send(
         subscriptions.post(transaction, queue, Outgoing(payload))
 
 
-def _post(document: Document, arn: Arn, transaction: Transaction) -> str:
-    if (signed := document.signed_url) is not None:
-        grant = Grant(signed.paths, signed.methods, document.project_id, signed.expires)
-        try:
-            path = f"/v2/queues/{document.queue}/messages"
-            grant.verify(transaction, signed.signature, "POST", path)
-        except Refused:
-            raise Forbidden("BadSignature", "the signed URL is invalid or has expired") from None
+def _verify_url(document: Document, transaction: Transaction) -> Grant:
+    signed = document.signed_url
+    assert signed is not None
+    grant = Grant(signed.paths, signed.methods, document.project_id, signed.expires)
+    try:
+        grant.verify(transaction, signed.signature, "POST", f"/v2/queues/{document.queue}/messages")
+    except Refused:
+        raise Forbidden("BadSignature", "the signed URL is invalid or has expired") from None
+    return grant
+
+
+def _post(document: Document, arn: Arn, issuer: str, transaction: Transaction) -> str:
+    if document.signed_url is not None:
+        _verify_url(document, transaction)  # Again, because the queue may have been replaced.
     if (queue := queues.find(transaction, document.queue)) is not None:
         # As for the holder of a signed URL, a policy applies if it denies all callers.
         principal = Principal(ACCOUNT_PREFIX + document.project_id, operator=True)
@@ -141,11 +159,11 @@ def _post(document: Document, arn: Arn, transaction: Transaction) -> str:
         if not is_allowed(caller, "sqs:SendMessage", resource):
             raise Forbidden("AccessDenied", f"the policy of queue {queue.name} denies the post")
     if document.subscribers:
-        _subscribe(transaction, document)
+        _subscribe(transaction, document, issuer)
     return post_document(transaction, document.queue, document.body, document.ttl_s)
 
 
-def _subscribe(transaction: Transaction, document: Document) -> None:
+def _subscribe(transaction: Transaction, document: Document, issuer: str) -> None:
     """Create a document's queue, and those of its subscriptions that do not exist."""
     metadata.ensure_queue(transaction, document.queue)
     source = subscriptions.queue_source(document.queue)
@@ -158,7 +176,7 @@ def _subscribe(transaction: Transaction, document: Document) -> None:
             subscription = Subscription(
                 source, "", scheme, url, 0, expires_ms, confirmed=True, attributes=attributes
             )
-            subscriptions.create(transaction, subscription)
+            subscriptions.create(transaction, msgspec.structs.replace(subscription, issuer=issuer))
 
 
 def _json(status: int, document: object) -> Response:

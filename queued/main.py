@@ -13,7 +13,7 @@ from pathlib import Path
 from core.auth.identity_address import locate_identity_service
 from core.auth.identity_client import IdentityLink
 from core.auth.keyring import load_when_ready
-from core.installation import Installation
+from core.installation import Installation, object_url
 from core.observability.metric_catalog import QUEUE_FORWARDED
 from core.observability.metrics import Metrics
 from core.real import RealEnv
@@ -90,8 +90,8 @@ async def serve(data: Path) -> None:
     if config.cluster_listen is not None:
         tasks.append(asyncio.create_task(follow_membership(peers, trust)))
     objects, masters = StoreObjects(store, wire.ACCOUNT), FileMasterKeys(installation.object_keys)
-    service = QueueService(env, objects, masters, config.queue, peers.owner_of)
-    authenticator = RpcAuthenticator(identity)
+    service = QueueService(env, objects, masters, config.queue, peers.owner_of, object_url(config))
+    authenticator = RpcAuthenticator(identity, cluster.is_format_active)
     service.workers += create_workers(service, authenticator)
     server = QueueServer(service, create_apis(service, authenticator, config.region), peers)
     await asyncio.gather(

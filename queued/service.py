@@ -74,7 +74,8 @@ class QueueService:
     """The state of one queue daemon, all of which can be rebuilt from the ring.
 
     `objects` must store in `project_log.ACCOUNT`. `owner_of` returns the name of the node that owns
-    a project, or an empty string for this node.
+    a project, or an empty string for this node. `site` is the configured URL of the object port,
+    which starts the links in SNS notifications.
     """
 
     def __init__(
@@ -84,6 +85,7 @@ class QueueService:
         masters: MasterKeys,
         settings: QueueSettings,
         owner_of: Callable[[str], str] = lambda _: "",
+        site: str = "",
     ) -> None:
         started_s = asyncio.get_running_loop().time()
         clock = JumpSafeClock(env.wall_us(), started_s)
@@ -91,6 +93,7 @@ class QueueService:
         self.env = env
         self.settings = settings
         self.owner_of = owner_of
+        self.site = site
         # Posts a document to a path of the internal API, on the addressed project's owner.
         self.call_internal: Callable[[str, object], Awaitable[Reply]] = _without_server
         self.throttle = Throttle(settings)

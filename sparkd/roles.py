@@ -5,7 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from authd.accounts import members
+from authd.service import RoleGrant
 from authd.tables.account import MemberRow
+from core.auth.issuer import Issuer
 from core.sql import rows
 from core.sql.database import Connection
 from core.timestamps import SECOND_US
@@ -25,12 +27,15 @@ def is_trusted(role: MemberRow) -> bool:
     return trusts_service(parse_trust(role["trust"]), PRINCIPAL)
 
 
-async def role_of_grant(db: Connection, grant: str) -> MemberRow | None:
-    """Return the role of a job run's sessions, or None if they are revoked."""
+async def role_of_grant(db: Connection, grant: str) -> RoleGrant | None:
+    """Return the role and the issuer of a job run's sessions, or None if they are revoked."""
     for phase in ("running", "stopping"):
         if run := await rows.first_by(db, job_run, phase=phase, grant_id=grant):
             role = await rows.by_id(db, members.TABLE, run["role_id"])
-            return role if role is not None and is_trusted(role) else None
+            if role is None or not is_trusted(role):
+                return None
+            issuer = run["plan"].get("issuer")
+            return RoleGrant(role, Issuer.decode(issuer) if issuer else None)
     return None
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, TypedDict
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 import sqlalchemy as sa
 
@@ -67,6 +67,7 @@ class Plan(TypedDict):
         image: The fields of a `GuestImage`.
         log_uri: The run's log prefix, or "" to store no logs.
         default_log_bucket: The bucket of `log_uri` if the service provides it, otherwise "".
+        issuer: The encoded `core.auth.issuer.Issuer` with which the run's keys end.
     """
 
     image: JsonObject
@@ -75,6 +76,7 @@ class Plan(TypedDict):
     spark_settings: dict[str, str]
     log_uri: str
     default_log_bucket: str
+    issuer: NotRequired[str]
 
 
 class RunRow(ResourceRow, Size):

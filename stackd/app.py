@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from functools import partial
 
-from authd.identity_api import IamActions, IdentityAPI, roles_of
+from authd.assignment.owners import is_owner_active, roles_of
+from authd.identity_api import IamActions, IdentityAPI
 from core.api import query_protocol
 from core.api.app import ApiConventions, Authenticate
 from core.api.route import PUBLIC, Route
@@ -31,6 +32,7 @@ from stackd.containers import Containers
 from stackd.fault import error_response
 from stackd.messaging import SHARED_FORMAT, DaemonClient, Messaging
 from stackd.migrations import SCHEMA
+from stackd.resources.zaqar_transport import stack_owner_of
 from stackd.rules import POLICY
 from stackd.service import Service
 from stackd.worker import create_worker
@@ -76,9 +78,19 @@ async def open_service(context: ServiceContext) -> Service:
         f"{identity_url(config)}/v3",
         partial(is_active, context.installation, SHARED_FORMAT),
     )
-    return context.create(
-        Service, POLICY, context.apps, roles_of, containers, iam, messaging, config.region
+    service = context.create(
+        Service,
+        POLICY,
+        context.apps,
+        roles_of,
+        is_owner_active,
+        containers,
+        iam,
+        messaging,
+        config.region,
     )
+    identity.stack_owner_lookups.append(partial(stack_owner_of, service))
+    return service
 
 
 def _hosts_of(trust: Trust) -> set[str]:

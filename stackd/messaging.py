@@ -36,7 +36,7 @@ MISSING_CODES = frozenset({"QueueDoesNotExist", "NotFound", "ResourceNotFound"})
 class DaemonClient:
     """A client that passes requests to the queue daemon as if they had arrived at `api_url`.
 
-    SNS derives the links in its notifications from the scheme and the host of a request.
+    SQS derives the URLs of queues from the scheme and the host of a request.
     """
 
     client: QueueClient

@@ -12,6 +12,7 @@ from functools import partial
 from typing import TypeVar, TypeVarTuple
 from weakref import WeakValueDictionary
 
+from authd.assignment.owners import IsOwnerActive
 from authd.identity_api import IamActions
 from core.api.context import RequestContext
 from core.api.in_process_client import InProcessClient
@@ -35,6 +36,7 @@ class Service(BaseService):
 
     apps: InProcessClient  # Calls the other services through their public APIs.
     roles_of: RolesOf  # `member` may modify a project, and `admin` administers it.
+    is_owner_active: IsOwnerActive  # Decides whether a stack's signal URLs and users work.
     containers: Containers
     iam: IamActions
     messaging: Messaging

@@ -14,7 +14,8 @@ import msgspec
 from authd import revocations
 from authd.accounts import members, numbers, policies, sessions
 from authd.accounts.sessions import Session
-from authd.credential import credentials, scoped_keys, trusts
+from authd.assignment.owners import enabled_project
+from authd.credential import credentials, issuers, scoped_keys, trusts
 from authd.credential.credentials import DecryptedCredential
 from authd.credential.scoped_keys import ScopedKey
 from authd.login import methods
@@ -23,7 +24,6 @@ from authd.login.scope import EntityRef, Scope
 from authd.service import TOKEN_LIFETIME_S, Service
 from authd.tables.account import MemberRow
 from authd.tables.application_credential import application_credential
-from authd.tables.project import project
 from authd.token import tokens
 from core.api.fault import Fault
 from core.auth.identity import Identity
@@ -120,10 +120,19 @@ async def _lookup_parent(service: Service, session: Session) -> KeyReply | None:
     if role_of_grant is None:
         return await _lookup_access_key(service, session.parent)
     async with service.database.read() as db:
-        role = await role_of_grant(db, session.parent) if session.role_id else None
-        identity = role and await _iam_identity(service, db, role, session.owner_id)
-    if not identity:
-        return None
+        grant = await role_of_grant(db, session.parent) if session.role_id else None
+        identity = grant and await _iam_identity(service, db, grant.role, session.owner_id)
+        if not grant or not identity:
+            return None
+        if grant.issuer is not None:
+            if (issuer := await issuers.resolve(service, db, grant.issuer)) is None:
+                return None
+            # The issuer's revocations must also reach the cached copies of the session's key.
+            identity = msgspec.structs.replace(
+                issuer.identity,
+                trustor_id=issuer.identity.trustor_id or issuer.identity.user_id,
+                roles=(),
+            )
     return KeyReply("", msgspec.structs.replace(identity, user_id=session.owner_id))
 
 
@@ -220,20 +229,16 @@ async def _iam_identity(
 
     Return None if its project or domain is missing or disabled.
     """
-    project_row = await rows.by_id(db, project, member["project_id"])
-    if project_row is None or not project_row["enabled"]:
+    if (project_row := await enabled_project(db, member["project_id"])) is None:
         return None
-    domain = await rows.by_id(db, project, project_row["domain_id"] or project_row["id"])
-    if domain is None or not domain["enabled"]:
-        return None
-    now_us = service.now_us()
+    domain_id, now_us = project_row["domain_id"] or project_row["id"], service.now_us()
     return Identity(
         user_id=member["id"],
         user_name=name,
-        user_domain_id=domain["id"],
+        user_domain_id=domain_id,
         project_id=project_row["id"],
         project_name=project_row["name"],
-        project_domain_id=domain["id"],
+        project_domain_id=domain_id,
         methods=("ec2credential",),
         issued_us=now_us,
         expires_us=now_us + TOKEN_LIFETIME_S * 1_000_000,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from authd.accounts import numbers, principals
-from authd.credential import application_credentials
+from authd.credential import application_credentials, issuers
 from authd.credential.access_keys import get_key_holder
 from authd.login import methods
 from authd.login.scope import EntityRef, Scope
@@ -17,6 +17,7 @@ from authd.token.key_reserve import KeyReserve
 from authd.token.revocation_feed import Lookup
 from core.api.fault import Fault, unauthorized
 from core.auth import identity_wire as wire
+from core.auth.issuer import Issuer
 from core.errors import Unavailable
 from core.sql import rows
 
@@ -43,6 +44,7 @@ class Lookups:
             wire.ACCESS_RULES: self.access_rules,
             wire.PROJECT: self.project,
             wire.PRINCIPALS: self.resolve_principals,
+            wire.ISSUER: self.issuer,
         }
 
     async def access_key(self, head: bytes) -> wire.KeyReply | None:
@@ -54,6 +56,12 @@ class Lookups:
         if self._reserve is not None:
             return await self._reserve.lookup(call.access_key, call.token)
         return await get_key_holder(self._service, call.access_key, call.token)
+
+    async def issuer(self, head: bytes) -> wire.KeyReply | None:
+        """Return the issuer of a bearer grant, or None if its grants have ended."""
+        issuer = msgspec.msgpack.decode(head, type=Issuer)
+        async with self._service.database.read() as db:
+            return await issuers.resolve(self._service, db, issuer)
 
     async def access_rules(self, head: bytes) -> wire.RulesReply:
         """Return the access rules of an application credential."""

@@ -27,6 +27,7 @@ from authd.tables.project import ProjectRow
 from authd.tables.trust import TrustRow, trust, trust_role
 from core.api.fault import forbidden, not_found, unauthorized
 from core.auth.identity import Identity
+from core.auth.key_scope import STACK_USER_DOMAIN_ID
 from core.auth.token import NONCE_BYTES, audit_text, encrypt_identity
 from core.json_types import JsonObject
 from core.sql import rows
@@ -58,10 +59,13 @@ async def identity_for(
     """Return the identity for an authentication result and a scope.
 
     Raises:
-        Fault: The user has no role on the scope or lacks a required factor (401), or a trust is
-            unusable (403).
+        Fault: The user has no role on the scope or lacks a required factor (401), a stack user's
+            stack has no active owner (401), or a trust is unusable (403).
     """
     if not mfa_rules.is_satisfied(auth_result.user["options"], auth_result.methods):
+        raise unauthorized()
+    is_stack_user = auth_result.user["domain_id"] == STACK_USER_DOMAIN_ID
+    if is_stack_user and await service.stack_owner_of(db, auth_result.user["id"]) is None:
         raise unauthorized()
     now_us = service.now_us()
     expires_us = now_us + TOKEN_LIFETIME_S * 1_000_000

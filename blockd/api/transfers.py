@@ -27,7 +27,7 @@ from blockd.tables.snapshot import SnapshotRow
 from blockd.tables.transfer import TransferRow
 from blockd.tables.volume import VolumeRow
 from core.api.call import ApiRequest
-from core.api.fault import bad_request
+from core.api.fault import bad_request, forbidden
 from core.api.fields import Flag, ShortText, Uuid
 from core.api.paging import by_name
 from core.api.route import Route
@@ -199,6 +199,7 @@ class Transfers(Handlers):
                 "destination_project_id": None,
                 "accepted": False,
                 "created_us": self._service.now_us(),
+                "user_id": call.identity.user_id,
             }
             await volumes.begin(db, self._service, volume, VolumeEvent.BEGIN_TRANSFER)
             await rows.insert(db, TABLE, row)
@@ -226,6 +227,11 @@ class Transfers(Handlers):
                 raise resource_not_found("Transfer", name[:80])
             if not hmac.compare_digest(digest(row["salt"], key), row["key_digest"]):
                 raise bad_request(f"Attempt to transfer {row['id']} with invalid auth key.")
+            if not await self._service.is_owner_active(db, row["project_id"], row["user_id"]):
+                raise forbidden(
+                    f"The creator of transfer {row['id']} no longer has access to the volume. A "
+                    "member of the volume's project must create a new transfer."
+                )
             volume = await volumes.get(db, row["volume_id"])
             await self._change_owner(db, call, volume, row)
             changes: Partial[TransferRow] = {"accepted": True, "destination_project_id": project_id}

@@ -7,5 +7,5 @@ from pathlib import Path
 from blockd.tables import metadata
 from core.sql.database import Schema
 
-HEAD = "0005"
+HEAD = "0006"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "block_version", HEAD)

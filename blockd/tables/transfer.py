@@ -21,6 +21,7 @@ class TransferRow(TypedDict):
     destination_project_id: str | None
     accepted: bool
     created_us: int
+    user_id: Annotated[str, column(server_default="")]  # The creator, or "" for an older offer.
 
 
 transfer = define_table("block_transfer", metadata, TransferRow)

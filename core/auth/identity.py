@@ -37,7 +37,7 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     expires_us: int = 0
     audit_ids: tuple[str, ...] = ()
     trust_id: str = ""
-    trustor_id: str = ""  # The user whose roles the trust delegates.
+    trustor_id: str = ""  # The user whose roles a trust, or a service's grant, delegates.
     application_credential_id: str = ""
     access_limited: bool = False  # The application credential has access rules.
     # Identity provider, protocol and group IDs.

@@ -18,6 +18,7 @@ from core.auth.access_rules import AccessRule
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.auth.identity_address import follow_identity_service
+from core.auth.issuer import Issuer
 from core.auth.key_cache import KeyCache
 from core.auth.keyring import Keyring, follow
 from core.auth.revocation import Revocation, RevocationList
@@ -55,6 +56,7 @@ class IdentityLink:
         self.revoked = RevocationList()
         self._authenticator = Authenticator(env, keyring, self.revoked)
         self._keys = KeyCache(env.wall_us, self.revoked, self._fetch_key)
+        self._issuers = KeyCache(env.wall_us, self.revoked, self._fetch_issuer)
         self._rules: dict[str, tuple[AccessRule, ...]] = {}
         self._projects: dict[str, wire.ProjectReply] = {}
         self._keyring = keyring
@@ -119,6 +121,22 @@ class IdentityLink:
 
     async def _fetch_key(self, access: str, token: str) -> wire.KeyReply | None:
         status, head = await self._call(wire.ACCESS_KEY, wire.KeyCall(access, token))
+        return msgspec.msgpack.decode(head, type=wire.KeyReply) if status == wire.OK else None
+
+    async def issuer(self, issuer: Issuer) -> wire.KeyReply | None:
+        """Look up the issuer of a bearer grant, or return None if its grants have ended.
+
+        The result is cached like an access key.
+
+        Raises:
+            Unavailable: The identity service is unreachable and no usable entry is cached.
+        """
+        self._require_contact()
+        key = await self._issuers.get(issuer.encode(), "", allow_stale=True)
+        return None if key is None or 0 < key.ends_us <= self._env.wall_us() else key
+
+    async def _fetch_issuer(self, text: str, _token: str) -> wire.KeyReply | None:
+        status, head = await self._call(wire.ISSUER, Issuer.decode(text))
         return msgspec.msgpack.decode(head, type=wire.KeyReply) if status == wire.OK else None
 
     async def access_rules(self, credential: str) -> tuple[AccessRule, ...]:
@@ -226,6 +244,7 @@ class IdentityLink:
                 self.revoked.add(Revocation(*event))
             if self._env.wall_us() - synced_us > POLL_GAP_US_MAX:
                 self._keys.clear()
+                self._issuers.clear()
             if reply.synced:
                 synced_us = self._env.wall_us()
                 self._synced.set()

@@ -18,8 +18,9 @@ LOGIN = 66
 ACCESS_RULES = 67
 PROJECT = 68
 PRINCIPALS = 69
+ISSUER = 70  # Takes a `core.auth.issuer.Issuer`, and returns a `KeyReply` without a secret.
 OPERATIONS = frozenset(
-    {EVENTS, ACCESS_KEY, LOGIN, ACCESS_RULES, PROJECT, PRINCIPALS}
+    {EVENTS, ACCESS_KEY, LOGIN, ACCESS_RULES, PROJECT, PRINCIPALS, ISSUER}
 )  # No other daemon uses these numbers.
 
 # Reply statuses.

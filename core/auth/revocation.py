@@ -77,6 +77,7 @@ def marks_of(identity: Identity) -> Iterator[tuple[str, str]]:
         yield GRANT, f"{identity.user_id}/system"
     if identity.trust_id:
         yield TRUST, identity.trust_id
+    if identity.trustor_id:
         yield USER, identity.trustor_id
         yield GRANT, f"{identity.trustor_id}/{identity.project_id}"
     if identity.application_credential_id:

@@ -10,7 +10,7 @@ from __future__ import annotations
 # The shared fields of `core.installation.Config`, each with the daemons that read it at start.
 DAEMONS_BY_FIELD = {
     "public_url": ("apid",),
-    "public_object_url": ("apid", "proxy"),
+    "public_object_url": ("apid", "proxy", "queued"),
     "trusted_proxies": ("apid", "proxy", "noded"),
     "encrypt_objects": ("proxy",),
     "storage_classes": ("proxy", "noded"),

@@ -41,6 +41,7 @@ MINUTE_US = 60_000_000
 NOT_ALLOWED = (
     f"the webhook's address is not public, or its port is not allowed. {action.ALLOW_HINT}"
 )
+NO_ACCESS = "the alarm owner no longer has write access to the project"
 JOBS = JobQueue(alarm_job, exclusive=(KIND,))
 
 
@@ -143,6 +144,9 @@ async def _deliver(service: Service, row: JobRow, url: str, payload: JsonObject)
         names = ("alarm_id", "severity", "previous", "current", "reason")
         log.info("alarm %s with severity %s from %s to %s: %s", *(payload[name] for name in names))
         return
+    async with service.database.read() as db:
+        if not await service.is_owner_active(db, row["project_id"], row["user_id"]):
+            raise Refused("Forbidden", NO_ACCESS)
     if (recipient := action.recipient_of(url)) is not None:
         await email_action.deliver(service, row, recipient, payload)
         return
@@ -187,7 +191,7 @@ async def _post_to_queue(service: Service, row: JobRow, url: str, payload: JsonO
     document = queue_action.document_of(url, row["project_id"], row["subject_id"], payload)
     if document.signed_url is None:
         await _require_write_access(service, row)
-    await send_document(service.queues, document)
+    await send_document(service.queues, msgspec.structs.replace(document, user_id=row["user_id"]))
 
 
 async def _publish(service: Service, row: JobRow, arn: str, payload: JsonObject) -> None:
@@ -205,7 +209,7 @@ async def _require_write_access(service: Service, row: JobRow) -> None:
     async with service.database.read() as db:
         roles = await service.roles_of(db, row["project_id"], row["user_id"])
     if not roles:
-        raise Refused("Forbidden", "the alarm owner no longer has write access to the project")
+        raise Refused("Forbidden", NO_ACCESS)
 
 
 def _raise_for_status(status: int) -> None:

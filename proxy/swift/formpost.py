@@ -30,7 +30,7 @@ from proxy.swift.errors import TEXT, SwiftError, status_line, status_of
 from proxy.swift.form import FormReader, boundary_of
 from proxy.swift.names import BAD_NAME, check_object
 from proxy.swift.quota import check_quota
-from proxy.swift.tempurl_handler import keys_by_scope
+from proxy.swift.tempurl_handler import is_account_enabled, keys_by_scope
 from proxy.traffic import BUCKET_CONTEXT_KEY
 from store.record import BodyDigest, Draft, ObjectName
 
@@ -136,7 +136,7 @@ async def _check_signature(call: Call, fields: Mapping[str, str]) -> None:
         for key in keys:
             actual = hmac.digest(key.encode(), text, algorithm)
             valid = hmac.compare_digest(actual, digest) or valid
-    if not valid:
+    if not valid or not await is_account_enabled(call):
         raise SwiftError(401, "FormPost: Invalid Signature")
 
 

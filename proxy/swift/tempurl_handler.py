@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from core.auth.issuer import Issuer
 from core.errors import NotFound, RingstackError
 from core.http.server import Response
 from core.observability.request_scope import TEMP_URL
+from proxy.access.principal import project_of
 from proxy.audit import name_account
 from proxy.swift import static_web, tempurl
 from proxy.swift.auth import READS, check_container_rules, unauthorized
@@ -48,7 +50,7 @@ async def serve(call: Call, handler: Handler | None) -> Response:
     ):
         raise invalid(call)
     scope = tempurl.signing_scope(url_params, call.method, target, await keys_by_scope(call))
-    if scope is None:
+    if scope is None or not await is_account_enabled(call):
         raise invalid(call)
     name_account(call.request, call.account, TEMP_URL)
     if call.method in {"PUT", "POST"}:
@@ -86,6 +88,11 @@ async def serve(call: Call, handler: Handler | None) -> Response:
             response.headers, url_params, call.name, expires
         )
     return response
+
+
+async def is_account_enabled(call: Call) -> bool:
+    """Return False if the account's project is disabled or deleted, which suspends its keys."""
+    return bool(await call.context.accounts.issuer_expiry_us(Issuer(project_of(call.account))))
 
 
 async def keys_by_scope(call: Call) -> dict[str, list[str]]:

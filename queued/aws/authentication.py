@@ -82,7 +82,8 @@ class SignatureVerifier:
         if not principal.number:
             raise QueryFault("AccessDenied", "The credentials are not scoped to a project.", 403)
         project_id = identity.account.removeprefix(ACCOUNT_PREFIX)
-        return Caller(project_id, principal, lambda: self._context(request))
+        issuer = identity.issuer.encode() if self._authenticator.checks_issuers() else ""
+        return Caller(project_id, principal, lambda: self._context(request), issuer)
 
     def _context(self, request: Request) -> Context:
         return common_context(

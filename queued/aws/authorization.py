@@ -39,11 +39,16 @@ _parse_long = lru_cache(maxsize=64)(policy.parse_messaging)
 
 
 class Caller(NamedTuple):
-    """An authenticated client. `context` returns the request's values for policy conditions."""
+    """An authenticated client.
+
+    `context` returns the request's values for policy conditions. `issuer` is the value for
+    `Subscription.issuer`.
+    """
 
     project_id: str
     principal: Principal
     context: Callable[[], Context] = dict
+    issuer: str = ""
 
     @property
     def account(self) -> str:
@@ -81,6 +86,11 @@ class Resource(NamedTuple):
     tags: Mapping[str, str] = {}
 
 
+def is_read_only(action: str) -> bool:
+    """Return True if the role `reader` allows an action, in any API. It never shows a message."""
+    return action.startswith(_READ_PREFIXES)
+
+
 def is_allowed(
     caller: Caller, action: str, resource: Resource, context: Context = _NO_CONTEXT
 ) -> bool:
@@ -91,7 +101,7 @@ def is_allowed(
     principal, is_owner = caller.principal, caller.project_id == resource.project_id
     resource_policy = _policy_of(resource)
     if principal.policies is None:
-        permitted = principal.operator or (principal.reader and action.startswith(_READ_PREFIXES))
+        permitted = principal.operator or (principal.reader and is_read_only(action))
         # The holder of a signed URL has no user ID, and no right to repair a policy.
         may_repair = is_owner and action in _POLICY_ACTIONS and bool(principal.user_id)
         if not permitted or resource_policy is None or may_repair:

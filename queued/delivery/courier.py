@@ -10,6 +10,7 @@ from typing import TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from core.auth.issuer import Issuer
 from core.errors import OverQuota, Refused, RingstackError, Unavailable
 from core.http.external_client import GuardedClient
 from core.http.ssrf import parse_url
@@ -25,7 +26,7 @@ from queued.engine.transaction import Transaction
 from queued.service import QueueService
 from queued.sns import queue_delivery
 from queued.sns.errors import parse_json
-from queued.sns.notification import NOTIFICATION, Notification, from_payload, lacks_signature
+from queued.sns.notification import NOTIFICATION, Links, Notification, from_payload, lacks_signature
 from queued.sns.signing import Signer, sign
 from queued.sns.subscribing import dead_letter_arn, delivery_policy_of
 from queued.storage.project import Project
@@ -37,6 +38,7 @@ TIMEOUT_S = 15.0
 # For a queue that is unavailable or over quota. The retries end after about two days.
 QUEUE_DELAYS_S = (1.0, 2.0, 4.0, 8.0, 16.0, *[60.0] * 2880)
 DEAD_LETTER_DELAY_S = 60.0
+ISSUER_ENDED = "IssuerEnded"
 
 T = TypeVar("T")
 # Posts to a URL and returns the status. It raises Refused for a forbidden address, or Unavailable.
@@ -53,6 +55,7 @@ class Courier:
     ) -> None:
         settings = service.settings
         self._service = service
+        self._authenticator = authenticator
         self._accounts = AccountDirectory(authenticator)
         self._signer = Signer(service.env)
         self._client = GuardedClient(settings.delivery_networks(), settings.delivery_ports)
@@ -62,12 +65,16 @@ class Courier:
         """Attempt a delivery, record the result, and return True if it succeeded.
 
         Raises:
-            Unavailable: The project's log is unavailable. The lease then expires.
+            Unavailable: The project's log or the identity service is unavailable. The lease then
+                expires.
         """
         (payload,) = await project.payloads([delivery.message])
         if payload is None:
             return False  # Damage may be temporary, so the delivery is repeated after the lease.
+        is_granted = await self._is_granted(project, delivery)
         try:
+            if not is_granted:
+                raise Refused(ISSUER_ENDED, "its creator has no access, or a project is disabled")
             if isinstance(delivery.source, Queue):
                 effect = await self._notify_zaqar(delivery, delivery.source, payload)
             else:
@@ -77,6 +84,17 @@ class Courier:
             await self._handle_failure(project, delivery, payload, error)
             return False
         return True
+
+    async def _is_granted(self, project: Project, delivery: Delivery) -> bool:
+        """Return True if the source's project is enabled and the subscription's issuer is valid."""
+        expiry_us, issuer = self._authenticator.issuer_expiry_us, delivery.subscription.issuer
+        return bool(
+            await expiry_us(Issuer(project.id))
+            and (not issuer or await expiry_us(Issuer.decode(issuer)))
+        )
+
+    def _links(self, project: Project) -> Links:
+        return Links(self._service.site, project.log.state.secret)
 
     async def _notify_zaqar(self, delivery: Delivery, queue: Queue, payload: Payload) -> Effect:
         subscription = delivery.subscription
@@ -109,7 +127,9 @@ class Courier:
         request_policy = delivery_policy_of(topic, subscription).request_policy
         assert request_policy is not None
         content_type = request_policy.header_content_type
-        webhook = webhooks.sns_webhook(notification, subscription, content_type)
+        webhook = webhooks.sns_webhook(
+            notification, subscription, content_type, self._links(project)
+        )
         status = await self._call(delivery, webhook, notification.route)
         _check_status(status, is_transient=status >= 500 or status == 429)
         return None
@@ -129,7 +149,7 @@ class Courier:
         if not target_id:
             raise Refused("NoSuchAccount", f"the account {arn.account} does not exist")
         message = queue_delivery.render(
-            notification, delivery.subscription, project.id, arn, target_id
+            notification, delivery.subscription, project.id, arn, target_id, self._links(project)
         )
         if is_local:
             return lambda transaction: queue_delivery.accept(transaction, message)
@@ -156,7 +176,7 @@ class Courier:
             await project.run(lambda t: outbox.postpone(t, delivery, delays_s[attempts - 1]))
             return
         arn = dead_letter_arn(subscription.attributes.get("RedrivePolicy", ""))
-        if arn is None or from_payload(payload).type != NOTIFICATION:
+        if arn is None or not _may_redrive(from_payload(payload), arn, error):
             _log_failure(project, delivery, "the message is dropped", error)
             await _complete(project, delivery, None)
             return
@@ -203,6 +223,12 @@ def _check_status(status: int, *, is_transient: bool) -> None:
     if not 200 <= status < 300:
         error_type = Unavailable if is_transient else Refused
         raise error_type("BadStatus", f"the subscriber returned HTTP {status}")
+
+
+def _may_redrive(notification: Notification, arn: Arn, error: RingstackError) -> bool:
+    """Return False for a confirmation, and for an ended subscriber's queue in another project."""
+    is_local = arn.account == notification.topic_arn.split(":")[4]
+    return notification.type == NOTIFICATION and (is_local or error.code != ISSUER_ENDED)
 
 
 def _is_transient(error: RingstackError) -> bool:

@@ -13,7 +13,7 @@ from core.errors import Refused
 from queued.engine.payload import Payload
 from queued.engine.records import MESSAGE_BYTES_MAX, Message, Queue, Subscription
 from queued.engine.subscriptions import ROUTE_HEADER
-from queued.sns.notification import Notification, body_for, is_raw
+from queued.sns.notification import Links, Notification, body_for, is_raw
 from queued.zaqar.posting import body_of
 
 ZAQAR_PLACEHOLDER = b'"$zaqar_message$"'
@@ -33,7 +33,7 @@ class Webhook(NamedTuple):
 
 
 def sns_webhook(
-    notification: Notification, subscription: Subscription, content_type: str
+    notification: Notification, subscription: Subscription, content_type: str, links: Links
 ) -> Webhook:
     """Return the request for an SNS subscriber."""
     headers = {
@@ -47,7 +47,7 @@ def sns_webhook(
         headers["x-amz-sns-subscription-arn"] = f"{notification.topic_arn}:{subscription.id}"
     if is_raw(notification, subscription):
         headers["x-amz-sns-rawdelivery"] = "true"
-    return Webhook(headers, body_for(notification, subscription).encode())
+    return Webhook(headers, body_for(notification, subscription, links).encode())
 
 
 def zaqar_options(subscription: Subscription) -> dict[str, Any]:

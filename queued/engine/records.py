@@ -118,8 +118,9 @@ class Subscription(msgspec.Struct, frozen=True, omit_defaults=True):
         source: `topic:NAME` or `queue:NAME`. The record's key is `SOURCE/ID`.
         expires_ms: The end of the subscription's lifetime, or 0 if it has none.
         owner: For SNS, the account number of the subscriber.
-        site: For SNS, the URL at which the subscriber reached the API. It starts the URLs in
-            notifications.
+        site: For SNS, the configured URL of the API. Only the nodes of shared format 5 read it.
+        issuer: The encoded `core.auth.issuer.Issuer` without which nothing is delivered. It is
+            empty if the subscription belongs to the project alone.
     """
 
     source: str
@@ -132,6 +133,7 @@ class Subscription(msgspec.Struct, frozen=True, omit_defaults=True):
     attributes: dict[str, str] = {}
     owner: str = ""
     site: str = ""
+    issuer: str = ""
 
 
 class SigningKey(msgspec.Struct, frozen=True, array_like=True):

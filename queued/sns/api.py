@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from core.api.query_protocol import QueryFault
+from core.auth.issuer import Issuer
 from core.errors import OverQuota, RingstackError
 from core.http.message import Request, Response
 from proxy.authenticator import Authenticator
@@ -26,7 +27,6 @@ from queued.sns.publisher import Publisher
 from queued.storage.project import Project
 
 NAMESPACE = "http://sns.amazonaws.com/doc/2010-03-31/"
-SITE_CHARS_MAX = 512
 NAME_CHARS_MAX = 256
 UNSIGNED_BYTES_MAX = 16 * 1024  # A longer body is not parsed before authentication.
 TRACE_HEADER_CHARS_MAX = 256
@@ -100,18 +100,21 @@ class SnsApi:
                 caller = await self._verifier.authenticate(request, body)
             _check_action(action)
             audit.mark_action(request, "sns", action)
-            call = await self._resolve(action, form, caller, request.site + prefix)
+            call = await self._resolve(action, form, caller)
+            if caller is None:  # A link of a notification or of a confirmation request.
+                await self._require_enabled(call)
             audit.name_resource(request, call.arn)
             project = self._service.project_for(request, call.project_id)
             result = await self._run(request, project, call)
         return xml_response(NAMESPACE, action, result, request.context["id"])
 
-    async def _resolve(
-        self, action: str, form: dict[str, Any], caller: Caller | None, site: str
-    ) -> Call:
+    async def _require_enabled(self, call: Call) -> None:
+        if not await self._authenticator.issuer_expiry_us(Issuer(call.project_id)):
+            raise QueryFault("AccessDenied", f"Access to the resource {call.arn} is denied", 403)
+
+    async def _resolve(self, action: str, form: dict[str, Any], caller: Caller | None) -> Call:
         """Return the call with the topic and the project that its parameters name."""
-        if len(site) > SITE_CHARS_MAX:
-            raise invalid("The Host header is too long")
+        site = self._service.site
         if caller is not None and action in {"CreateTopic", "ListTopics", "ListSubscriptions"}:
             name = required(form, "Name") if action == "CreateTopic" else ""
             if len(name) > NAME_CHARS_MAX:  # Matching policy patterns takes time per character.

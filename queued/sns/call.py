@@ -29,7 +29,7 @@ class Call(NamedTuple):
     Attributes:
         project_id: The project that owns the topic.
         arn: The topic's ARN. Its name is empty in a request that lists a project's resources.
-        site: The URL at which the client reached the API.
+        site: The configured URL of the API.
     """
 
     action: str

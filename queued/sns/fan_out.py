@@ -23,7 +23,7 @@ from queued.engine.transaction import Transaction
 from queued.sns import drafts, filter_policy, queue_delivery, topics
 from queued.sns.drafts import Draft
 from queued.sns.errors import parse_json
-from queued.sns.notification import NOTIFICATION, Notification, to_payload
+from queued.sns.notification import NOTIFICATION, Links, Notification, to_payload
 from queued.sns.signing import sign, stored_key
 
 # Each queue gets its own envelope, whereas outboxes share a payload. Beyond this size, copies go
@@ -66,13 +66,15 @@ class Published(NamedTuple):
 class FanOut:
     """The messages of one request. Call `apply`, and after `Unprepared`, `prepare` and repeat.
 
-    `templates` has a notification for each draft, with its ID, topic, time and route.
+    `templates` has a notification for each draft, with its ID, topic, time and route. `site` is
+    the configured URL of the API.
     """
 
     def __init__(
-        self, project_id: str, batch: Sequence[Draft], templates: Sequence[Notification]
+        self, project_id: str, batch: Sequence[Draft], templates: Sequence[Notification], site: str
     ) -> None:
         self._project_id = project_id
+        self._site = site
         self._drafts = batch
         self._templates = templates
         self._budget = filter_policy.Budget()
@@ -162,7 +164,8 @@ class FanOut:
         if route is None or would_overtake or self._direct_chars > DIRECT_CHARS_MAX:
             return False
         routed, project_id = replace(notification, route=route), self._project_id
-        message = queue_delivery.render(routed, subscription, project_id, arn, project_id)
+        links = Links(self._site, transaction.state.secret)
+        message = queue_delivery.render(routed, subscription, project_id, arn, project_id, links)
         self._direct_chars += len(message.payload.body)
         self._direct_chars += sum(len(item.value) for item in message.payload.attributes.values())
         if (queue := transaction.state.queues.get(arn.name)) is not None:

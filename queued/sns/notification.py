@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import base64
 from datetime import UTC, datetime
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
+from queued.engine import identifiers
 from queued.engine.payload import Attribute, EncodedPayload, Payload, encode_payload
 from queued.engine.records import Subscription
 
@@ -43,6 +44,18 @@ class Notification(msgspec.Struct, frozen=True, omit_defaults=True):
     signature: str = ""
     trace_header: str = ""
     route: tuple[str, ...] = ()
+
+
+class Links(NamedTuple):
+    """The configured URL of the API, and the secret of the topic's project."""
+
+    site: str
+    secret: bytes
+
+
+def unsubscribe_token(secret: bytes, subscription: Subscription) -> str:
+    """Return the proof that a caller has a notification, and not only the subscription's ARN."""
+    return identifiers.signature(secret, b"sns unsubscribe", subscription.id.encode()).hex()
 
 
 def to_payload(notification: Notification) -> EncodedPayload:
@@ -79,11 +92,11 @@ def text_to_sign(notification: Notification) -> bytes:
     return "".join(f"{name}\n{value}\n" for name, value in fields).encode()
 
 
-def body_for(notification: Notification, subscription: Subscription) -> str:
+def body_for(notification: Notification, subscription: Subscription, links: Links) -> str:
     """Return the text that a subscriber receives."""
     if is_raw(notification, subscription):
         return notification.message
-    site, topic_arn = subscription.site, notification.topic_arn
+    site, topic_arn = links.site, notification.topic_arn
     envelope: dict[str, Any] = _signed_fields(notification)
     if notification.sequence:
         envelope["SequenceNumber"] = sequence_number(notification.sequence)
@@ -93,7 +106,8 @@ def body_for(notification: Notification, subscription: Subscription) -> str:
         envelope["SigningCertURL"] = f"{site}{CERTIFICATE_PREFIX}{topic_arn.split(':')[4]}.pem"
     if notification.type == NOTIFICATION:
         arn = f"{topic_arn}:{subscription.id}"
-        envelope["UnsubscribeURL"] = f"{site}/?Action=Unsubscribe&SubscriptionArn={arn}"
+        query = f"Token={unsubscribe_token(links.secret, subscription)}&SubscriptionArn={arn}"
+        envelope["UnsubscribeURL"] = f"{site}/?Action=Unsubscribe&{query}"
     if notification.attributes:
         envelope["MessageAttributes"] = {
             name: {"Type": attribute.data_type, "Value": _attribute_text(attribute)}

@@ -27,6 +27,7 @@ class Publisher:
 
     def __init__(self, service: QueueService, authenticator: Authenticator, region: str) -> None:
         self._env = service.env
+        self._site = service.site
         self._accounts = AccountDirectory(authenticator)
         self._region = region
         self._signer = Signer(service.env)
@@ -85,7 +86,7 @@ class Publisher:
             )
             for _ in drafts
         ]
-        fan_out = FanOut(project.id, drafts, templates)
+        fan_out = FanOut(project.id, drafts, templates, self._site)
         for _ in range(ATTEMPTS_MAX):
             try:
                 return await project.run(lambda t: fan_out.apply(t, get_topic(t)))

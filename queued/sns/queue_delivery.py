@@ -14,7 +14,7 @@ from queued.engine.payload import Payload, encode_payload
 from queued.engine.records import Subscription
 from queued.engine.transaction import Transaction
 from queued.sns.call import PRINCIPAL
-from queued.sns.notification import Notification, body_for, is_raw
+from queued.sns.notification import Links, Notification, body_for, is_raw
 
 PATH = "/sns/deliver"  # The route of the internal API that calls `accept`.
 
@@ -37,11 +37,12 @@ def render(
     topic_project_id: str,
     arn: Arn,
     project_id: str,
+    links: Links,
 ) -> QueueMessage:
     """Return the message for a subscribed queue or a dead-letter queue."""
     topic_arn = notification.topic_arn
     payload = Payload(
-        body_for(notification, subscription),
+        body_for(notification, subscription, links),
         notification.attributes if is_raw(notification, subscription) else {},
         sender=PRINCIPAL,
         trace_header=notification.trace_header,

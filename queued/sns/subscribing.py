@@ -21,7 +21,7 @@ from queued.engine.transaction import Transaction
 from queued.sns import delivery_policy, filter_policy, topics
 from queued.sns.call import Call, Result, attributes_result, boolean, page, required, text
 from queued.sns.errors import invalid, not_found, parse_json
-from queued.sns.notification import Notification, to_payload
+from queued.sns.notification import Notification, to_payload, unsubscribe_token
 
 CONFIRM_WITHIN_MS = 48 * 3600 * 1000
 FILTERS_PER_TOPIC_MAX = 200
@@ -52,6 +52,8 @@ def subscribe(transaction: Transaction, call: Call) -> Result:
         },
         owner=call.user.account,
         site=call.site,
+        # A subscription between a topic and a queue of one project grants nothing to outsiders.
+        issuer="" if is_own_queue and call.user.account == call.arn.account else call.user.issuer,
     )
     subscription = _store_unless_equal(transaction, call, topic, blank)
     if not subscription.confirmed:
@@ -90,13 +92,19 @@ def confirm(transaction: Transaction, call: Call) -> Result:
 
 
 def unsubscribe(transaction: Transaction, call: Call) -> Result:
-    """Delete a subscription. After an unsigned request, the endpoint gets a token to restore it."""
+    """Delete a subscription. After an unsigned request, the endpoint gets a token to restore it.
+
+    An unsigned request needs the token in `UnsubscribeURL`, because readers can list the ARNs.
+    """
     subscription = _find(transaction, call)
     if subscription is None:
         return None
     if call.caller is not None:
         subscriptions.delete(transaction, subscription)
-    elif subscription.attributes[AUTHENTICATED] == "true":
+    elif subscription.attributes[AUTHENTICATED] == "true" or not hmac.compare_digest(
+        unsubscribe_token(transaction.state.secret, subscription).encode(),
+        text(call.form, "Token").encode(),
+    ):
         raise QueryFault("AuthorizationError", "This subscription needs a signed request", 403)
     elif subscription.confirmed:
         topic = transaction.state.topics.get(call.arn.name)
@@ -238,7 +246,11 @@ def _store_unless_equal(
             raise invalid(
                 "Attributes Reason: Subscription already exists with different attributes"
             )
-        return existing
+        if existing.owner != requested.owner:
+            return existing
+        renewed = replace(existing, issuer=requested.issuer)  # The caller takes it over.
+        subscriptions.update(transaction, renewed)
+        return renewed
     created = subscriptions.create(transaction, requested, fifo=topic.fifo)
     topics.check_large_messages(transaction, topic)
     _check_filter_limits(transaction, topic)
@@ -399,7 +411,7 @@ def _request_confirmation(
         f"{message}, visit the SubscribeURL included in this message.",
         transaction.now_ms,
         token=token,
-        subscribe_url=f"{subscription.site}/?{query}",
+        subscribe_url=f"{call.site}/?{query}",
         signature_version=topics.setting(topic, "SignatureVersion"),
     )
     messages.send(transaction, outbox, Outgoing(to_payload(notification), group=kind))

@@ -24,6 +24,7 @@ from core.errors import Corrupt, Forbidden, NotFound, OverQuota, Refused, Unavai
 from core.http.message import Request, Response, with_retry_after
 from core.observability import audit, request_scope
 from core.observability.audit import canonical_path
+from core.timestamps import TIME_US_MAX
 from proxy.access.principal import ACCOUNT_PREFIX, Principal
 from proxy.audit import OPERATION, name_account, name_caller
 from proxy.authenticator import Authenticator
@@ -40,6 +41,7 @@ from queued.zaqar import message_operations as message
 from queued.zaqar import queue_operations as queue
 from queued.zaqar import subscription_operations as subscription
 from queued.zaqar.call import Call, Reply, ZaqarError, forbidden, invalid, not_found
+from queued.zaqar.issuers import url_expiry_us
 
 log = logging.getLogger("ringstack.queue")
 
@@ -86,6 +88,7 @@ _STACK_USER_ACTIONS = frozenset({"SendMessage", "ReceiveMessage", "DeleteMessage
 # The stack users of a project share one quota, so one guest must not be able to exhaust it.
 STACK_USER_MESSAGES_MAX, STACK_USER_BYTES_MAX = 400, 2**20
 _READ_METHODS = frozenset({"GET", "HEAD"})
+_GRANTING = (signed_urls.share, subscription.create, subscription.update)
 
 
 class ZaqarApi:
@@ -166,7 +169,7 @@ class ZaqarApi:
     async def _authenticate(
         self, request: Request, action: str, name: str, *, is_signed: bool
     ) -> Identity:
-        """Return a caller whose role permits the request's method.
+        """Return a caller whose role permits the route's SQS action.
 
         For a signed URL, return a member without a user. The operation verifies the signature.
         """
@@ -181,7 +184,7 @@ class ZaqarApi:
             raise forbidden("The token is not scoped to a project.")
         if project_id and ACCOUNT_PREFIX + project_id != identity.account:
             raise forbidden("The header X-Project-Id does not name the project of the token.")
-        may_read = identity.reader and request.method in _READ_METHODS
+        may_read = identity.reader and authorization.is_read_only(f"sqs:{action}")
         # The guest of a stack resource may use the one queue that is named after its user.
         is_member = identity.is_member or (
             STACK_USER_ROLE in _roles(identity)
@@ -214,13 +217,25 @@ class ZaqarApi:
                 raise signed_urls.rejected()
             principal = identity.principal._replace(number=number, operator=True)
             call = self._call(request, body, variables, identity, principal)
+            project = self._service.project_for(request, project_id)
 
-            def authorized(transaction: Transaction) -> Reply:
+            def verify(transaction: Transaction) -> None:
                 if signature is not None:
                     grant = _grant_of(request, project_id)
                     grant.verify(transaction, signature, request.method, call.path)
-                    self._service.throttle.take(f"{project_id}/url")
-                    name_account(request, identity.account, request_scope.PRESIGNED)
+
+            if signature is not None:
+                await project.run(verify)
+                grant = _grant_of(request, project_id)
+                call.issuer = signed_urls.issuer_in(signature)
+                call.grants_end_us = await url_expiry_us(self._authenticator, grant, signature)
+                self._service.throttle.take(f"{project_id}/url")
+                name_account(request, identity.account, request_scope.PRESIGNED)
+            elif operation in _GRANTING or not (identity.is_member or identity.reader):
+                await self._set_issuer(call, identity)
+
+            def authorized(transaction: Transaction) -> Reply:
+                verify(transaction)  # Again, because the queue may have been replaced.
                 if call.name and queues.find(transaction, call.name) is None:
                     metadata.check_name(call.name)
                 call.authorize(transaction, action, call.name)
@@ -229,8 +244,18 @@ class ZaqarApi:
                     _check_stack_user_limits(transaction, call.name)
                 return reply
 
-            project = self._service.project_for(request, project_id)
             return await _respond(project, await project.run(authorized))
+
+    async def _set_issuer(self, call: Call, identity: Identity) -> None:
+        """Record the caller as the issuer of new grants, or raise a 401 fault if it has ended.
+
+        This also ends a stack user's token, which no revocation of the stack's owner matches.
+        """
+        if self._authenticator.checks_issuers():
+            call.issuer = identity.issuer.encode()
+            call.grants_end_us = await self._authenticator.issuer_expiry_us(identity.issuer)
+            if not call.grants_end_us:
+                raise unauthorized()
 
     def _call(
         self,
@@ -270,7 +295,8 @@ class ZaqarApi:
             authorize=partial(self._check_policy, caller),
             may_request=partial(_may_request, identity),
             is_member=identity.is_member and bool(principal.user_id),
-            url_expires="" if principal.user_id else request.header("url-expires") or "",
+            issuer="",
+            grants_end_us=TIME_US_MAX,
         )
 
     def _check_policy(

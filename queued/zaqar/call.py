@@ -91,7 +91,8 @@ class Call:
         authorize: Raises if the caller may not perform an SQS action on the queue with a name.
         may_request: Tests a method and a path against the access rules of the caller's token.
         is_member: False for a reader, a stack's guest and the holder of a signed URL.
-        url_expires: The expiry of the signed URL, or "" if the caller has a token.
+        issuer: The encoded issuer of the caller's token or signed URL. It is empty in an upgrade.
+        grants_end_us: The latest expiry of a signed URL or a subscription that the caller creates.
     """
 
     project_id: str
@@ -108,7 +109,8 @@ class Call:
     authorize: Callable[[Transaction, str, str], None]
     may_request: Callable[[str, str], bool]
     is_member: bool
-    url_expires: str
+    issuer: str
+    grants_end_us: int
 
     @property
     def queue_path(self) -> str:

@@ -1,7 +1,8 @@
 """Signed URLs, which grant access to parts of one queue without a token. Pure.
 
 The key is the project's secret. A signature also covers the queue's creation time, so deleting the
-queue revokes its URLs.
+queue revokes its URLs. The signature ends with its encoded `core.auth.issuer.Issuer`, which the
+caller of `Grant.verify` passes to `queued.zaqar.issuers`.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from queued.zaqar import metadata
 from queued.zaqar.call import Call, Reply, ZaqarError, as_object, forbidden, invalid, not_found
 
 LIFETIME_US_DEFAULT = 86_400 * 1_000_000
+LIFETIME_DAYS_MAX = 366
 SIGNATURE_BYTES = 32
 RESOURCES = ("messages", "subscriptions", "claims")
 METHODS = ("GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "DELETE")
@@ -49,12 +51,12 @@ class Grant(NamedTuple):
     project: str
     expires: str
 
-    def signature(self, transaction: Transaction, queue: Queue) -> str:
-        """Return the signature in hexadecimal."""
+    def signature(self, transaction: Transaction, queue: Queue, issuer: str) -> str:
+        """Return the authentication code in hexadecimal, followed by the issuer."""
         scope = [sorted(self.paths), sorted(self.methods), self.project, parse_time(self.expires)]
-        signed = msgspec.json.encode([*scope, queue.name, queue.created_ms])
+        signed = msgspec.json.encode([*scope, queue.name, queue.created_ms]) + issuer.encode()
         secret = transaction.state.secret
-        return identifiers.signature(secret, b"zaqar url", signed, SIGNATURE_BYTES).hex()
+        return identifiers.signature(secret, b"zaqar url", signed, SIGNATURE_BYTES).hex() + issuer
 
     def verify(self, transaction: Transaction, signature: str, method: str, path: str) -> None:
         """Raise a 404 fault unless the grant is authentic, is unexpired and covers a request."""
@@ -65,10 +67,16 @@ class Grant(NamedTuple):
             or not any(f"{path}/".startswith(f"{granted}/") for granted in self.paths)
             or (parse_time(self.expires) or 0) <= transaction.now_ms * 1000
             or not hmac.compare_digest(
-                self.signature(transaction, queue).encode(), signature.encode()
+                self.signature(transaction, queue, issuer_in(signature)).encode(),
+                signature.encode(),
             )
         ):
             raise rejected()
+
+
+def issuer_in(signature: str) -> str:
+    """Return the encoded issuer of a signature, or "" if the signature predates shared format 6."""
+    return signature[2 * SIGNATURE_BYTES :]
 
 
 def share(transaction: Transaction, call: Call) -> Reply:
@@ -85,9 +93,12 @@ def share(transaction: Transaction, call: Call) -> Reply:
             for action in _ACTIONS.get((resource, method), ("ReceiveMessage",)):
                 call.authorize(transaction, action, call.name)
     paths = tuple(f"{call.queue_path}/{resource}" for resource in resources)
-    grant = Grant(paths, methods, call.project_id, _expiry(transaction, document.get("expires")))
-    signature = grant.signature(transaction, metadata.ensure_queue(transaction, call.name))
-    return Reply(200, {**grant._asdict(), "signature": signature})
+    expires_us = min(_expiry_us(transaction, document.get("expires")), call.grants_end_us)
+    grant = Grant(paths, methods, call.project_id, _format_expiry(expires_us))
+    queue = metadata.ensure_queue(transaction, call.name)
+    return Reply(
+        200, {**grant._asdict(), "signature": grant.signature(transaction, queue, call.issuer)}
+    )
 
 
 def _choices(name: str, value: Any, allowed: tuple[str, ...]) -> tuple[str, ...]:
@@ -99,11 +110,13 @@ def _choices(name: str, value: Any, allowed: tuple[str, ...]) -> tuple[str, ...]
     return tuple(sorted(set(value or allowed[:1])))
 
 
-def _expiry(transaction: Transaction, text: Any) -> str:
+def _expiry_us(transaction: Transaction, text: Any) -> int:
     now_us = transaction.now_ms * 1000
     expires_us = now_us + LIFETIME_US_DEFAULT if text is None else parse_time(text)
     if expires_us is None:
         raise invalid("`expires` should be date format, for example 2016-01-01T00:00:00")
     if expires_us <= now_us:
         raise invalid("`expires` is lower than the current time")
-    return _format_expiry(expires_us)
+    if expires_us > now_us + LIFETIME_DAYS_MAX * 86_400 * 1_000_000:
+        raise invalid(f"`expires` must be at most {LIFETIME_DAYS_MAX} days in the future")
+    return expires_us

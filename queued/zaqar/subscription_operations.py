@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from core.errors import Refused
 from core.http.ssrf import URL_CHARS_MAX, parse_url
-from core.timestamps import TIME_US_MAX, parse_time
+from core.timestamps import TIME_US_MAX
 from queued.engine import queues, subscriptions
 from queued.engine.records import Subscription
 from queued.engine.transaction import Transaction
@@ -63,11 +63,16 @@ def create(transaction: Transaction, call: Call) -> Reply:
         subscription = subscriptions.create(transaction, requested, fifo=queue.fifo)
     elif subscription.attributes.get(_CONFIRMED_BY_CLIENT):
         raise conflict(_DUPLICATE)
+    elif call.user_id:  # The caller takes it over.
+        subscriptions.update(transaction, replace(subscription, issuer=call.issuer))
     return Reply(201, {"subscription_id": subscription.id}, call.path)
 
 
 def update(transaction: Transaction, call: Call) -> Reply:
-    """Change a subscription's subscriber, options or TTL. A new TTL starts now."""
+    """Change a subscription's subscriber, options or TTL. A new TTL starts now.
+
+    A caller that sets the subscriber or the TTL becomes the subscription's issuer.
+    """
     document = call.document()
     if all(document.get(key) is None for key in ("subscriber", "options", "ttl")):
         raise invalid("No subscription to create.")
@@ -149,9 +154,9 @@ def _apply(
     if (ttl_s := document.get("ttl")) is not None:
         subscription = replace(subscription, expires_ms=_expiry_ms(transaction, ttl_s))
         attributes["ttl"] = str(ttl_s)
-    if call.url_expires and (endpoint or ttl_s):  # The access must end with the signed URL.
-        end_ms = (parse_time(call.url_expires) or 0) // 1000
-        if end_ms < subscription.expires_ms:
+    if endpoint or ttl_s:  # The access must end with the caller's credential or signed URL.
+        subscription = replace(subscription, issuer=call.issuer)
+        if (end_ms := call.grants_end_us // 1000) < subscription.expires_ms:
             subscription = replace(subscription, expires_ms=end_ms)
             attributes["ttl"] = str((end_ms - transaction.now_ms) // 1000)
     subscription = replace(subscription, attributes=attributes)

@@ -15,6 +15,7 @@ from typing import Any
 from apid.control_plane import compose
 from apid.main import Mounts
 from apid.services import enabled_services
+from authd.assignment.owners import IsOwnerActive
 from authd.service import Service as IdentityService
 from authd.token.revocation_feed import RevocationFeed
 from blockd.contract import Chunks, Nodes
@@ -207,6 +208,7 @@ class SimCloud:
         context.provide(Nodes, FakeNodes(remote_proxy(self.exports, "exports")))
         context.provide(Chunks, remote_proxy(self.chunks, "backups"))
         context.provide(HostAgents, FakeAgents())
+        context.provide(IsOwnerActive, any_owner_is_active)
         cluster = FakeCluster([*self.nodes, *self.hosts], self.unreachable)
         context.provide(ClusterNodes, remote_proxy(cluster, "probes", daemon=False))
         context.provide(Measures, remote_proxy(LocalMeasures(self.points), "measures"))
@@ -245,6 +247,11 @@ class SimCloud:
         if project not in self._tokens:
             self._tokens[project] = token_for(project, Installation(self.data), self.envs["client"])
         return self._tokens[project]
+
+
+async def any_owner_is_active(*_: object) -> bool:
+    """Return True, because the users of `token_for` exist in no table and never leave."""
+    return True
 
 
 def token_for(project: str, installation: Installation, env: Env) -> str:

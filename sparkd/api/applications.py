@@ -58,7 +58,7 @@ async def show(service: Service, call: ApiRequest) -> JsonObject:
     async with service.database.read() as db:
         row = await get_application(db, call)
     view = {"applicationId": row["id"], **resources.common_view(row), "tags": row["tags"]}
-    return {"application": view | row["settings"]}
+    return {"application": view | resources.visible_settings(call, row)}
 
 
 async def update(service: Service, call: ApiRequest) -> JsonObject:

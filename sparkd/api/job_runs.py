@@ -10,6 +10,7 @@ from sparkd import steps
 from sparkd.api import resources
 from sparkd.api.resources import get_run, pick
 from sparkd.decisions import output_of
+from sparkd.rules import READ_SECRETS
 from sparkd.service import Service
 from sparkd.tables import FINAL_STATES, RunRow, job_run
 
@@ -30,7 +31,7 @@ async def index(service: Service, call: ApiRequest) -> JsonObject:
         if mode == "STREAMING":
             return {"jobRuns": []}
         page, more = await resources.read_page(db, call, job_run, STATES, *conditions)
-    return {"jobRuns": [_summary(run) | _attempt_times(run) for run in page], **more}
+    return {"jobRuns": [_summary(call, run) | _attempt_times(run) for run in page], **more}
 
 
 async def show(service: Service, call: ApiRequest) -> JsonObject:
@@ -39,7 +40,8 @@ async def show(service: Service, call: ApiRequest) -> JsonObject:
         run = await get_run(db, call)
     if (attempt := call.query.get("attempt")) not in {None, "1"}:
         raise Fault(404, f"Job run {run['id']} has no attempt {attempt!s:.20}.")
-    view = {"jobRunId": run["id"], **_common_view(run), **run["settings"], **_attempt_times(run)}
+    view = {"jobRunId": run["id"], **_common_view(call, run), **_attempt_times(run)}
+    view |= resources.visible_settings(call, run)
     view |= {"tags": run["tags"], "retryPolicy": {"maxAttempts": 1}}
     if run["started_us"]:
         view["startedAt"] = run["started_us"] / SECOND_US
@@ -55,7 +57,9 @@ async def attempts(service: Service, call: ApiRequest) -> JsonObject:
     resources.page_size(call)
     async with service.database.read() as db:
         run = await get_run(db, call)
-    return {"jobRunAttempts": [_summary(run) | {"jobCreatedAt": run["created_us"] / SECOND_US}]}
+    return {
+        "jobRunAttempts": [_summary(call, run) | {"jobCreatedAt": run["created_us"] / SECOND_US}]
+    }
 
 
 async def cancel(service: Service, call: ApiRequest) -> JsonObject:
@@ -78,7 +82,7 @@ async def output(service: Service, call: ApiRequest) -> JsonObject:
             (await service.guests.get(db, [driver_id])).get(driver_id)
         )
     return (
-        pick(_common_view(run), "state", "stateDetails")
+        pick(_common_view(call, run), "state", "stateDetails")
         | tails
         | {"logUri": log_uri and f"{log_uri}/"}
     )
@@ -92,18 +96,19 @@ def _time_parameter(call: ApiRequest, name: str) -> int | None:
     return time_us
 
 
-def _common_view(run: RunRow) -> JsonObject:
+def _common_view(call: ApiRequest, run: RunRow) -> JsonObject:
+    is_hidden = run["state"] == "FAILED" and not call.is_allowed(READ_SECRETS)
     return resources.common_view(run) | {
         "applicationId": run["application_id"],
-        "stateDetails": run["details"],
+        "stateDetails": resources.HIDDEN if is_hidden else run["details"],  # It quotes the output.
         "mode": "BATCH",
         "attempt": 1,
     }
 
 
-def _summary(run: RunRow) -> JsonObject:
+def _summary(call: ApiRequest, run: RunRow) -> JsonObject:
     settings = pick(run["settings"], "name", "createdBy", "executionRole", "releaseLabel")
-    return {"id": run["id"], "type": "Spark", **_common_view(run), **settings}
+    return {"id": run["id"], "type": "Spark", **_common_view(call, run), **settings}
 
 
 def _attempt_times(run: RunRow) -> JsonObject:

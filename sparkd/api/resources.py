@@ -17,11 +17,14 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Table
 from core.timestamps import SECOND_US
+from sparkd.rules import READ_SECRETS
 from sparkd.service import Service
 from sparkd.tables import ApplicationRow, ResourceRow, RunRow, application, job_run
 
 R = TypeVar("R", ApplicationRow, RunRow)
 PAGE_MAX = 50
+HIDDEN = "******"
+SECRET_MEMBERS = frozenset({"entryPointArguments", "sparkSubmitParameters", "properties"})
 
 
 async def get_application(db: Connection, call: ApiRequest) -> ApplicationRow:
@@ -128,6 +131,25 @@ async def read_page(
 def pick(members: JsonObject, *names: str) -> JsonObject:
     """Return those of the given members that exist."""
     return {name: members[name] for name in names if name in members}
+
+
+def visible_settings(call: ApiRequest, row: ResourceRow) -> JsonObject:
+    """Return a row's settings. A reader gets no arguments and no values of Spark settings."""
+    settings: JsonObject = (
+        row["settings"] if call.is_allowed(READ_SECRETS) else _masked(row["settings"])
+    )
+    return settings
+
+
+def _masked(value: Any, *, is_secret: bool = False) -> Any:
+    if isinstance(value, dict):
+        return {
+            name: _masked(member, is_secret=is_secret or name in SECRET_MEMBERS)
+            for name, member in value.items()
+        }
+    if isinstance(value, list):
+        return [_masked(item, is_secret=is_secret) for item in value]
+    return HIDDEN if is_secret else value
 
 
 def common_view(row: ResourceRow) -> dict[str, Any]:

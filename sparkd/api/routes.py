@@ -13,7 +13,7 @@ from core.api.query_protocol import QueryFault
 from core.api.route import Route
 from core.http.server import Response
 from core.service.quota_routes import QuotaRoutes
-from sparkd.rules import CHANGE, READ
+from sparkd.rules import CHANGE, READ, READ_SECRETS
 from sparkd.service import Service
 from sparkd.tables import QUOTA
 
@@ -53,6 +53,7 @@ OPERATIONS = {
     "GetSessionEndpoint": ("GET", SESSION + "/endpoint", ""),
     "GetJobRunOutput": ("GET", RUN + "/output", "job_runs.output"),  # An extension.
 }
+RULES = {"GetJobRunOutput": READ_SECRETS}  # Other operations have the rule of their method.
 ERROR_TYPES = {
     401: "UnrecognizedClientException",
     402: "ServiceQuotaExceededException",
@@ -90,7 +91,7 @@ def routes_of(service: Service) -> list[Route]:
         Route(
             method,
             path,
-            READ if method == "GET" else CHANGE,
+            RULES.get(operation, READ if method == "GET" else CHANGE),
             partial(_handle, service, operation),
             streams=True,
         )

@@ -10,6 +10,7 @@ from authd.tables.account import MemberRow
 from computed.db import flavors
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
+from core.auth.issuer import Issuer
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -65,6 +66,7 @@ async def _new_run(
     queue_minutes = capacity.scheduler_setting(parent["settings"], "queueTimeoutMinutes")
     secret = service.env.random_bytes(32).hex()
     plan = await _plan(service, db, body, parent, shared["id"], number)
+    plan["issuer"] = Issuer.of(call.identity).encode()
     size = size_of(*plan["servers"])
     return {
         **shared,

@@ -9,16 +9,21 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+import sqlalchemy as sa
+
 from core.api.call import ApiRequest
 from core.json_types import JsonObject
+from core.sql import rows
 from core.sql.database import Connection
 from stackd.admin_rights import hides_values_from
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.tables.documents import ExportedResource, StackExport, StoredDefinition
+from stackd.tables.resource import ResourceRow
 from stackd.tables.stack import StackRow
 from stackd.template import masking
 from stackd.template.definition import secrets_of
@@ -28,6 +33,15 @@ from stackd.template.hot import load_document
 from stackd.template.masking import HIDDEN
 
 DEFAULT_KEYS = {"default", "Default"}
+# The properties and attributes whose values their own API does not show to a reader.
+SECRET_NAMES = re.compile(
+    r"user_?data|admin_pass|(cloud_)?config|input_values|payload|password|private_key|post_headers"
+    r"|(x-(account|container)-meta-)?temp-url-key(-2)?",
+    re.IGNORECASE,
+)
+RANDOM_STRING = "OS::Heat::RandomString"
+# A shorter string also occurs by chance. Only adopted data can be longer.
+GENERATED_CHARS_MIN, GENERATED_CHARS_MAX = 8, 4096
 
 
 def is_read_only(call: ApiRequest) -> bool:
@@ -77,9 +91,45 @@ async def may_derive_from_hidden(db: Connection, call: ApiRequest, row: StackRow
     return is_from_parent and await must_withhold(db, call, row)
 
 
+def without_secret_names(value: Any) -> Any:
+    """Return a resource's definition or attributes with the values of `SECRET_NAMES` masked."""
+    if isinstance(value, list):
+        return [without_secret_names(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    return {
+        name: HIDDEN if part and SECRET_NAMES.fullmatch(str(name)) else without_secret_names(part)
+        for name, part in value.items()
+    }
+
+
+def for_reader(row: ResourceRow) -> ResourceRow:
+    """Return a resource with its secret attributes masked."""
+    mask = mask_values if row["resolved_type"] == RANDOM_STRING else without_secret_names
+    return {**row, "attributes": mask(row["attributes"])}
+
+
+async def generated_secrets(db: Connection, project_id: str) -> list[str]:
+    """Return the random strings and the private keys of a project's stacks."""
+    resource, secrets = stacks.RESOURCES.c, list[str]()
+    project_stacks = sa.select(stacks.TABLE.c.id).where(stacks.TABLE.c.project_id == project_id)
+    for type_name, name in ((RANDOM_STRING, "value"), ("OS::Nova::KeyPair", "private_key")):
+        secret = resource.data[name].as_string()
+        query = sa.select(secret).where(
+            resource.resolved_type == type_name,
+            resource.stack_id.in_(project_stacks),
+            sa.func.length(secret).between(GENERATED_CHARS_MIN, GENERATED_CHARS_MAX),
+        )
+        secrets += map(str, await rows.fetch_values(db, query))
+    return secrets
+
+
 def without_defaults(raw: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a template with the defaults of its hidden parameters masked."""
+    """Return a template with its secret properties and hidden parameters' defaults masked."""
     result = dict(raw)
+    for section in ("resources", "Resources"):
+        if isinstance(resources := raw.get(section), dict):
+            result[section] = {name: without_secret_names(body) for name, body in resources.items()}
     hidden = {
         name: {key: HIDDEN if key in DEFAULT_KEYS else value for key, value in schema.items()}
         for name, schema in hidden_in(raw).items()
@@ -91,14 +141,14 @@ def without_defaults(raw: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def files_without_defaults(files: Mapping[str, str]) -> dict[str, str]:
-    """Mask hidden parameter defaults in the templates among `files`.
+    """Apply `without_defaults` to the templates among `files`, and mask the other files.
 
-    Templates without such defaults are unchanged. This can be slow for large inputs.
+    Those are user data or software configurations. This can be slow for large inputs.
     """
-    result = dict(files)
+    result = mask_values(files)
     for name, raw in _templates(files):
-        if (masked_template := without_defaults(raw)) != raw:
-            result[name] = json.dumps(masked_template, default=str)
+        masked = without_defaults(raw)
+        result[name] = files[name] if masked == raw else json.dumps(masked, default=str)
     return result
 
 

@@ -43,6 +43,10 @@ ACTIONS = (*STACK_ACTIONS, "cancel_update", "cancel_without_rollback")
 EVENT_DIALECT = replace(
     DIALECT, limit_default=5000, limit_max=5000, unset=[("limit", ""), ("nested_depth", "")]
 )
+INACTIVE_OWNER = (
+    "The stack's project is disabled, or its owner has no role in it. Update the stack as a "
+    "project member to take ownership."
+)
 RESOURCE_FILTERS = {  # List filter name -> column name.
     **{name: name for name in ("name", "type", "status", "action", "id")},
     "physical_resource_id": "physical_id",
@@ -104,6 +108,10 @@ class Resources(Handlers):
                 stack_resources = [
                     (stack, _without_values(resource)) for stack, resource in stack_resources
                 ]
+        if call.query.flag("with_detail") and hidden_parameters.is_read_only(call):
+            stack_resources = [
+                (stack, hidden_parameters.for_reader(row)) for stack, row in stack_resources
+            ]
         valid_filters = {*RESOURCE_FILTERS, "nested_depth", "with_detail"}
         if unknown_filters := sorted({name for name, _ in call.query.fields} - valid_filters):
             raise bad_request(f"Invalid filter parameters {unknown_filters!r:.200}")
@@ -158,6 +166,8 @@ class Resources(Handlers):
             parents = await _parent_resources(db, stack)
             if await hidden_parameters.must_withhold(db, call, stack):
                 row = _without_values(row)
+        if hidden_parameters.is_read_only(call):
+            row = hidden_parameters.for_reader(row)
         document = view.resource(call, stack, row, detail=True) | parents.get(stack["id"], {})
         document["required_by"] = sorted(
             other["name"] for other in resource_rows if row["name"] in other["requires"]
@@ -256,19 +266,23 @@ class Resources(Handlers):
         await stacks.wake_worker(db, self._service, stack["root_id"])
 
     async def _load_by_secret(self, call: ApiRequest) -> ResourceRow:
-        """Return the resource whose ID and secret are in the signal URL. Raises Fault 404."""
+        """Return the resource whose ID and secret are in the signal URL.
+
+        Raises:
+            Fault: 404 for an invalid URL, or 403 if the stack's owner or project has lost access.
+        """
         # The caller is unauthenticated, so this must not block writers.
         async with self._database.read() as db:
             row = await rows.by_id(db, stacks.RESOURCES, call.variables["resource_id"])
-            project_query = sa.select(stacks.TABLE.c.project_id)
-            project_query = project_query.where(
-                stacks.TABLE.c.id == (row["stack_id"] if row else "")
-            )
-            # Queue the guest's request under its own project.
-            REQUESTER.set(str((await db.execute(project_query)).scalar()))
-        if row is None or not wait_conditions.secret_matches(row, call.variables["secret"]):
-            text = f"The Resource ({call.variables['resource_id'][:80]}) could not be found."
-            raise StackFault(404, "EntityNotFound", text)
+            if row is None or not wait_conditions.secret_matches(row, call.variables["secret"]):
+                text = f"The Resource ({call.variables['resource_id'][:80]}) could not be found."
+                raise StackFault(404, "EntityNotFound", text)
+            stack = stacks.TABLE.c
+            owner = sa.select(stack.project_id, stack.user_id).where(stack.id == row["stack_id"])
+            project_id, user_id = (await db.execute(owner)).one()
+            REQUESTER.set(project_id)  # Queue the guest's request under its own project.
+            if not await self._service.is_owner_active(db, project_id, user_id):
+                raise StackFault(403, "Forbidden", INACTIVE_OWNER)
         return row
 
     async def read_by_secret(self, call: ApiRequest) -> dict[str, Any]:

@@ -13,6 +13,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Handler
 from core.json_types import JsonObject
 from core.sql import rows
+from stackd.api.hidden_parameters import generated_secrets
 from stackd.db import stacks
 from stackd.db.software_configs import time_text
 from stackd.fault import TemplateFault
@@ -40,6 +41,9 @@ async def mask_credentials(service: Service, call: ApiRequest, value: Any) -> An
     project_id, resources = call.identity.project_id, stacks.RESOURCES
     if call.is_allowed("resource:signal", {"project_id": project_id}):
         return value
+    async with service.database.read() as db:
+        generated = masking.SecretMatcher(await generated_secrets(db, project_id))
+    value = await service.offload(masking.masked, value, generated)
     project_stacks = sa.select(stacks.TABLE.c.id).where(stacks.TABLE.c.project_id == project_id)
     is_access_key = (
         resources.c.resolved_type.in_((ACCESS_KEY, SIGNED_URL)),

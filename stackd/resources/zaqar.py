@@ -29,7 +29,7 @@ from stackd.template.environment import QUEUE_NAME
 
 SUBSCRIBER_TYPES = ("http", "https", "mailto", "trust+http", "trust+https")
 NEVER_EXPIRES_S = 220_367_260_800  # Heat's default.
-TTL_S_MAX = 100 * 365 * 86_400
+URL_TTL_S_MAX = 365 * 86_400  # Zaqar rejects a URL that lasts much longer.
 PAGE_SIZE = 20
 SIGNED_URL = "OS::Zaqar::SignedQueueURL"
 
@@ -193,7 +193,7 @@ class SignedQueueUrl(ResourceType):
     properties: ClassVar = {
         "queue": Property(required=True, change=REPLACE),
         "paths": Property("list", change=REPLACE),
-        "ttl": Property("integer", minimum=1, maximum=TTL_S_MAX, change=REPLACE),
+        "ttl": Property("integer", minimum=1, maximum=URL_TTL_S_MAX, change=REPLACE),
         "methods": Property(
             "list", allowed=("GET", "DELETE", "PATCH", "POST", "PUT"), change=REPLACE
         ),

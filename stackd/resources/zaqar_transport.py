@@ -11,8 +11,10 @@ import contextlib
 import uuid
 
 from authd.stack_users import companion_project_id
+from core.auth.issuer import Issuer
 from core.errors import NotFound, Refused
 from core.sql import rows
+from core.sql.database import Connection
 from stackd.containers import Owner
 from stackd.db import stacks
 from stackd.messaging import queue_path
@@ -27,6 +29,19 @@ def stack_user(context: ResourceContext) -> Owner:
     """Return the resource's user, whose ID is also the name of its queue."""
     project_id = companion_project_id(context.stack["project_id"])
     return {"project_id": project_id, "user_id": uuid.UUID(context.row["id"]).hex}
+
+
+async def stack_owner_of(service: Service, db: Connection, user_id: str) -> Issuer | None:
+    """Return the owner of a stack user's stack, or None without a resource or an active owner."""
+    try:
+        row = await rows.by_id(db, stacks.RESOURCES, str(uuid.UUID(user_id)))
+    except ValueError:  # An administrator has added another user to the stack users' domain.
+        return None
+    if row is None:
+        return None
+    stack = await stacks.get(db, row["stack_id"])
+    owner = stack["project_id"], stack["user_id"]
+    return Issuer(*owner) if await service.is_owner_active(db, *owner) else None
 
 
 def credentials(context: ResourceContext) -> dict[str, str]:

@@ -24,6 +24,7 @@ ROWS: dict[str, Any] = {
     for path in sorted(Path(__file__).parent.glob("*.yaml"))
 }
 ALLOWED: dict[str, str] = ROWS.pop("allowed")
+READER_ROWS: list[str] = ROWS.pop("reader")
 RESOURCE_SPECS = dict(victim_resources.RESOURCE_SPECS)
 
 for entry in SERVICES:

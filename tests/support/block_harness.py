@@ -56,6 +56,11 @@ ROLES = {
 PROJECTS = {"admin": "a" * 32, "demo": "d" * 32, "other": "e" * 32}
 
 
+async def any_owner_is_active(*_: object) -> bool:
+    """Replace `authd.assignment.owners.is_owner_active` for users that exist in no table."""
+    return True
+
+
 class MemoryExports:
     """A fake `blockd.contract.Exports` that only records calls."""
 
@@ -274,6 +279,7 @@ class BlockStorageHarness:
             self.nodes,
             self.images.api,
             self.chunks,
+            any_owner_is_active,
             self.callbacks,
         )
         self.run(migrate(self.database, SCHEMA))

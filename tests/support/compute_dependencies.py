@@ -39,7 +39,12 @@ from imaged.service import Service
 from networkd.db import ports
 from networkd.port_api import Binding, Port, PortAPI
 from networkd.tables import network as network_tables
-from tests.support.block_harness import MemoryChunks, MemoryExports, MemoryNodes
+from tests.support.block_harness import (
+    MemoryChunks,
+    MemoryExports,
+    MemoryNodes,
+    any_owner_is_active,
+)
 from tests.support.image_service import open_image_service
 from volume.memory import MemoryVolumes
 
@@ -258,6 +263,7 @@ class Volumes(ComputeDependency):
             MemoryNodes(exports),
             image_service.api,
             MemoryChunks(),
+            any_owner_is_active,
             callbacks=callbacks,
         )
         harness.run(migrate(harness.database, blockd.app.SCHEMA))

@@ -15,6 +15,7 @@ from core.auth import identity_wire as wire
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.auth.identity_client import IdentityLink
+from core.auth.issuer import Issuer
 from core.env import Env
 from core.errors import Unavailable
 from core.http.client import Reply
@@ -66,6 +67,9 @@ class DirectLink:
         return (
             await self._lookups.resolve_principals(msgpack.encode(wire.PrincipalsCall(principals)))
         ).ids
+
+    async def issuer(self, issuer: Issuer) -> wire.KeyReply | None:
+        return await self._lookups.issuer(msgpack.encode(issuer))
 
     async def access_key(self, access: str, token: str = "") -> wire.KeyReply | None:
         return await self._lookups.access_key(msgpack.encode(wire.KeyCall(access, token)))

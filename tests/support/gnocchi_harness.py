@@ -13,6 +13,7 @@ from base64 import b64decode
 from pathlib import Path
 from typing import Any
 
+from authd.assignment.owners import is_owner_active
 from core.api.fault import unauthorized
 from core.api.in_process_client import InProcessClient
 from core.api.server import ApiServer
@@ -70,6 +71,7 @@ class GnocchiHarness:
             LocalMeasures(self.points),
             InProcessClient(),
             no_roles,
+            is_owner_active,
         )
         self.app = API.create_app(self.service, identity_from_headers, "http://cloud.test:5000")
 

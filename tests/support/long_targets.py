@@ -41,7 +41,7 @@ TARGETS = {
         """model/test_change_counters.py model/test_torn_log.py property/test_ring.py
         unit/computed/test_crash.py unit/computed/test_volume_backed.py
         unit/computed/test_live_migration.py
-        unit/sparkd/test_job_runs.py
+        unit/sparkd/test_job_runs.py security/test_grants.py
         unit/networkd/test_changes.py unit/proxy_store/test_version_histories.py
         unit/stackd/test_crash.py unit/stackd/test_data_retention.py unit/stackd/test_preview.py""",
         workers=2,

@@ -109,6 +109,7 @@ class OrchestrationHarness(ComputeHarness):
             "localhost",
             self.service.apps,
             self.roles_of,
+            self.is_owner_active,
             containers,
             self.iam,
             messaging,
@@ -153,6 +154,9 @@ class OrchestrationHarness(ComputeHarness):
             return frozenset()
         is_admin = user_id.startswith(ADMIN) and user_id not in self.demoted
         return frozenset({"member", "admin"} if is_admin else {"member"})
+
+    async def is_owner_active(self, db: Connection, project_id: str, user_id: str) -> bool:
+        return bool(await self.roles_of(db, project_id, user_id))
 
     async def iam(self, *arguments: Any) -> Mapping[str, Any]:
         """Implement `authd.identity_api.IamActions`; this requires the `identity` fixture."""

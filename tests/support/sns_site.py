@@ -88,6 +88,7 @@ class SnsSite:
             if self.service is not None:
                 self.service.close()
             service = self.service = self.ring.daemon(**settings)
+            service.site = "http://c/sns"
             post = None if real_http else self._post
             service.workers.append(DeliveryWorker(service, self.authenticator, post))
             self.api = SnsApi(service, self.authenticator, "here")

@@ -7,10 +7,12 @@ from typing import NamedTuple
 
 from core.auth.identity import Identity as Verified
 from core.auth.identity_wire import PrincipalName
+from core.auth.issuer import Issuer
 from core.auth.token import NONCE_BYTES, decrypt_identity, key_of
 from core.auth.token import encrypt_identity as seal_bearer
 from core.env import Env
 from core.errors import Refused, Unavailable
+from core.timestamps import TIME_US_MAX
 from proxy.access.principal import project_of
 from proxy.authenticator import Login
 from proxy.caller import AccessKey, Identity
@@ -66,6 +68,8 @@ class StaticAuthenticator:
         self.domains: dict[str, str] = {}
         self.numbers: dict[str, str] = {}  # Twelve-digit account numbers by account.
         self.absent: set[str] = set()  # Accounts that do not exist.
+        self.ended: set[str] = set()  # The projects and users whose grants have ended.
+        self.is_upgraded = True
         self.cut_off = False  # Simulates an unreachable identity service.
 
     async def identify(self, token: str) -> Identity:
@@ -92,6 +96,14 @@ class StaticAuthenticator:
             for principal in principals
             if principal.account not in self.absent
         }
+
+    def checks_issuers(self) -> bool:
+        return self.is_upgraded
+
+    async def issuer_expiry_us(self, issuer: Issuer) -> int:
+        if self.cut_off:
+            raise Unavailable("NoIdentityService", "the identity service cannot be reached")
+        return 0 if self.ended & {issuer.project_id, issuer.user_id} else TIME_US_MAX
 
     async def access_key(self, access: str, token: str = "") -> AccessKey | None:
         root = self._credentials

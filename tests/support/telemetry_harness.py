@@ -70,6 +70,7 @@ class TelemetryHarness(OrchestrationHarness):
             LocalMeasures(self.points),
             self.service.apps,
             self.roles_of,
+            self.is_owner_active,
             policy_dir=directory / "policy",
             account_of=partial(get_account_usage, self.objects),
             buckets_of=partial(list_bucket_names, self.objects),

@@ -6,6 +6,7 @@ import asyncio
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
 from dashboard.pages.balancer.client import path_id
@@ -48,10 +49,18 @@ async def jobs(context: PageRequest) -> Response:
 async def job(context: PageRequest) -> Response:
     """Render a job run with the ends of its standard output and standard error."""
     path = _run_path(context)
-    run, output = await asyncio.gather(
-        call_api(context, "GET", path), call_api(context, "GET", f"{path}/output")
-    )
+    run, output = await asyncio.gather(call_api(context, "GET", path), _output(context, path))
     return await show(context, "spark-job.html", run=run["jobRun"], output=output)
+
+
+async def _output(context: PageRequest, path: str) -> Any:
+    """Return a run's output, or an empty dictionary if the user may not read it."""
+    try:
+        return await call_api(context, "GET", f"{path}/output")
+    except Refused as error:
+        if error.code != "403":
+            raise
+        return {}
 
 
 async def cancel(context: PageRequest) -> Response:

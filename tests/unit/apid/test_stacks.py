@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from authd.identity_api import IdentityAPI, roles_of
+from authd.assignment.owners import roles_of
+from authd.identity_api import IdentityAPI
 from core.auth.authenticator import Authenticator
 from proxy.caller import caller_of
 from tests.support.identity_harness import IdentityHarness

@@ -12,6 +12,7 @@ from authd.identity_api import on_project_deleted
 from authd.stack_users import StackUsers, companion_project_id
 from core.auth.access_rules import permits
 from core.auth.authenticator import Authenticator
+from core.auth.issuer import Issuer
 from core.auth.key_scope import STACK_USER_DOMAIN_ID
 from proxy.authenticator import RpcAuthenticator
 from tests.support.identity_harness import IdentityHarness
@@ -30,6 +31,11 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdentityHarness]:
 def stack_user(site: IdentityHarness, user_id: str) -> tuple[str, str]:
     """Create a project with one stack user, and return the project's ID and the user's token."""
     project_id = site.make("project", name=user_id)["id"]
+
+    async def owner_of(_: object, stack_user_id: str) -> Issuer | None:
+        return Issuer(project_id) if stack_user_id == user_id else None
+
+    site.authority.stack_owner_lookups.append(owner_of)
     site.run(StackUsers(site.authority).create(project_id, user_id, PASSWORD))
     site.env.advance(1)
     reply = site.login(user_id, PASSWORD, domain=STACK_USER_DOMAIN_ID)

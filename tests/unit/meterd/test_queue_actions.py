@@ -7,6 +7,7 @@ from urllib.parse import urlencode
 
 import pytest
 
+from core.auth.issuer import Issuer
 from queued.engine import subscriptions
 from queued.zaqar import metadata
 from queued.zaqar.signed_urls import Grant
@@ -56,8 +57,11 @@ def test_actions_post_into_the_alarms_project(site, metrics, queues) -> None:
 def test_only_a_valid_signed_url_reaches_another_project(site, metrics, queues) -> None:
     def signed(method: str, **changes: str) -> str:
         grant = Grant(("/v2/queues/q/messages",), (method,), OTHER_PROJECT, "2100-01-01T00:00:00")
+        issuer = Issuer(OTHER_PROJECT, "creator").encode()
         signature = site.run(
-            queues.run(OTHER_PROJECT, lambda t: grant.signature(t, metadata.ensure_queue(t, "q")))
+            queues.run(
+                OTHER_PROJECT, lambda t: grant.signature(t, metadata.ensure_queue(t, "q"), issuer)
+            )
         )
         options = {"queue_name": "q", "project_id": OTHER_PROJECT, "signature": signature}
         options |= {"paths": grant.paths[0], "methods": method, "expires": grant.expires}

@@ -373,14 +373,15 @@ async def test_a_signed_url_grants_only_the_signed_paths_and_methods(site):
 async def test_every_route_checks_the_caller(site):
     await site.post("secret")
     last = site.project.log.last
-    for method, template, _, _ in OPERATIONS:
+    for method, template, action, _ in OPERATIONS:
         path = template.format(name="q", id=CLIENT)
         for token, status in (("", 401), ("forged", 401), ("swift", 403), ("unscoped", 403)):
             assert await site.status(method, path, token=token) == status
         assert await site.status(method, path, token="iam") == 403
         assert await site.status(method, path, token="stranger", x_project_id="p") == 403
         assert "secret" not in str(await site.call(method, path, token="stranger"))
-        assert (await site.status(method, path, token="reader") == 403) == (method != "GET")
+        is_denied = method != "GET" or action == "ReceiveMessage"
+        assert (await site.status(method, path, token="reader") == 403) == is_denied
         if method != "POST":
             assert await site.status(method, path, token="limited") == 401
     assert site.project.log.last == last

@@ -155,7 +155,8 @@ def test_other_projects_see_nothing_and_readers_change_nothing(site: SparkHarnes
             site.call(method, target, body, who=who, prefix=PREFIX).status
             for who in (None, "demo:reader", "admin")
         ]
-        assert statuses[:2] == [401, 200 if method == "GET" else 403], name
+        may_read = method == "GET" and name != "GetJobRunOutput"
+        assert statuses[:2] == [401, 200 if may_read else 403], name
         assert statuses[2] == 404 or path == "/applications", name
 
 

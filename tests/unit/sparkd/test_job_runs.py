@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from authd.identity import users
 from core.errors import Unavailable
 from sparkd import roles
 from sparkd.tables import application, job_run
@@ -112,6 +113,18 @@ def test_keys_are_renewed_and_may_write_the_default_logs(
     site.run(site.store.get_container(f"AUTH_{PROJECTS['demo']}", bucket))
     [documents] = site.key_of(second).policies
     assert f"arn:aws:s3:::{first['log_uri'][5:]}/*" in documents[-1]
+
+
+def test_keys_end_with_the_user_that_submitted_the_run(site: SparkHarness) -> None:
+    site.wait_for(site.submit(), "RUNNING")
+    [desired] = site.desired_states()
+    assert site.key_of(desired) is not None
+
+    async def delete_user(db: Any) -> None:
+        await users.delete(db, await users.get(db, "a" * 31 + "d"), site.authority.now_us())
+
+    site.transact(delete_user)
+    assert site.key_of(desired) is None
 
 
 def test_the_final_state_waits_for_the_object_store(

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from authd.bootstrap import BootstrapPlan, bootstrap
+from stackd.resources.zaqar_transport import stack_owner_of
 from tests.support.compute_harness import PROJECTS
 from tests.support.identity_harness import ADDRESS, basic_catalog, create_app, open_service
 from tests.support.orchestration_harness import OrchestrationHarness
@@ -50,6 +52,7 @@ def identity(site: OrchestrationHarness, tmp_path: Path) -> OrchestrationHarness
         }
         identity_service = site.run(open_service(site.env, site.database, site.keyring, **files))
         site.authority = site.stack_users._service = identity_service
+        identity_service.stack_owner_lookups.append(partial(stack_owner_of, site.stackd))
         site.run(bootstrap(identity_service, plan))
         site.service.apps.add(create_app(identity_service, ADDRESS))
     return site

@@ -244,7 +244,7 @@ def test_update_repairs_a_named_topic_whose_creation_failed(site: OrchestrationH
     assert len(sns(site, "ListTopics")["Topics"]) == 1
     assert site.change(template(HOOK))["stack_status"] == "UPDATE_COMPLETE"
     (subscription,) = site.queues.subscriptions(PROJECTS["demo"])
-    assert subscription.site == "https://cloud.test:5000/sns"  # The base of `SubscribeURL`.
+    assert subscription.endpoint == HOOK
     assert site.delete() == "DELETE_COMPLETE"
     assert not sns(site, "ListTopics").get("Topics")
 

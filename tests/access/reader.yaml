@@ -1,0 +1,26 @@
+# Each request returns the word CANARY to a member, and must not return it to a reader.
+# tests/security/test_readers.py creates the resources.
+- GET /messaging/v2/queues/q/messages?echo=true&include_claimed=true
+- GET /messaging/v2/queues/q/messages/<message>
+- GET /messaging/v2/queues/q/claims/<claim>
+- GET /messaging/v2/queues/q/subscriptions
+- GET /sqs/?Action=ReceiveMessage&QueueUrl=q&VisibilityTimeout=0
+- GET /emr-serverless/applications/<application>
+- GET /emr-serverless/applications/<application>/jobruns
+- GET /emr-serverless/applications/<application>/jobruns/<run>
+- GET /emr-serverless/applications/<application>/jobruns/<run>/attempts
+- GET /emr-serverless/applications/<application>/jobruns/<run>/output
+- GET /key-manager/v1/secrets/<secret>/payload
+- GET /key-manager/v1/secrets/<private_secret>
+- GET /key-manager/v1/secrets
+- GET <stack>/template
+- GET <stack>/files
+- GET <stack>/outputs/password
+- GET <stack>/resources/password
+- GET <stack>/resources/config
+- GET <stack>/resources?with_detail=true
+- GET <stack>
+- GET /orchestration/v1/<project>/software_configs/<config>
+- GET /alarming/v2/alarms
+- HEAD objects:/v1/AUTH_<project>
+- HEAD objects:/v1/AUTH_<project>/c
