@@ -226,6 +226,8 @@ class Device(IndexedLog):
         if self.index.get(LOG_KEY) not in {None, self._log_fingerprint()}:
             raise Corrupt(BAD_ROW, "the index belongs to another log; it will be rebuilt")
         self._ranges.invalidate()
+        self.listing_gaps.clear()
+        self.unlisted_counts.clear()
         self._segments_dirty.clear()
         self._segment_live = {
             int.from_bytes(key[1:], "big"): rows.unpack_number(value)

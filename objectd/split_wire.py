@@ -24,6 +24,7 @@ class LoadCall(msgspec.Struct, array_like=True, frozen=True):
 class Load(msgspec.Struct, array_like=True, frozen=True):
     """The size of a range on one device, with the device's free space and sweep generation.
 
+    `rows` counts all records except tombstones, so it includes keys under a delete marker.
     `record_bytes` includes inline bodies but not blobs. `free_bytes` excludes the reserve.
     """
 
@@ -31,6 +32,7 @@ class Load(msgspec.Struct, array_like=True, frozen=True):
     record_bytes: int
     free_bytes: int
     generation: int = 0
+    tombstones: int = 0
 
 
 class ScanCall(msgspec.Struct, array_like=True, frozen=True):

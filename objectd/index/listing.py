@@ -4,19 +4,20 @@ The cost is proportional to the rows returned, not to the names skipped, because
 each common prefix. The usual page, with no delimiter and no truncated keys, is a single loop. A
 page is truncated before it outgrows a frame.
 
-Tombstones must be skipped one at a time, so a scan over many of them can run in steps, with other
-work in between.
+The first scan skips tombstones and hidden rows one at a time, so it can run in steps, with other
+work in between. Later scans seek past the gaps that it recorded (`objectd.index.listing_gaps`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from core.errors import Corrupt
 from core.limits import FRAME_BYTES_MAX, MIB
 from objectd import wire
 from objectd.index import rows
 from objectd.index.interface import BAD_ROW, Index
+from objectd.index.listing_gaps import ListingGaps
 from objectd.wire import NAME_BYTES_MAX, SUMMARY_BYTES_MAX, digest_of
 
 MAX_KEY = b"\xff" * 8  # Sorts above every UTF-8 name and every truncated key that can follow.
@@ -26,6 +27,7 @@ DAMAGED_SALT = b"damaged here"
 PAGE_BYTES_MAX = 8 * MIB  # Total size of names and summaries.
 ROW_BYTES = 40  # Maximum overhead of a row beyond its name and summary.
 SKIPS_MAX = 5_000  # Tombstones skipped per step.
+GAP_ROWS = 16  # Consecutive skipped rows after which a scan records and looks up a gap.
 
 assert PAGE_BYTES_MAX + 2 * NAME_BYTES_MAX + SUMMARY_BYTES_MAX + ROW_BYTES < FRAME_BYTES_MAX
 
@@ -54,8 +56,15 @@ class Pager:
     """
 
     def __init__(
-        self, call: wire.ListCall, *, device: int = 0, bytes_max: int = PAGE_BYTES_MAX
+        self,
+        call: wire.ListCall,
+        *,
+        device: int = 0,
+        bytes_max: int = PAGE_BYTES_MAX,
+        gaps: ListingGaps | None = None,
     ) -> None:
+        self._gaps = gaps or ListingGaps()
+        self._skips_left = 0
         self._damaged = DAMAGED_SALT + device.to_bytes(8, "big")
         self._call = call
         self._bytes_max = bytes_max
@@ -70,8 +79,9 @@ class Pager:
         digest_only, limit, bytes_max = call.digest_only, call.limit, self._bytes_max
         size = self._size
         truncated = False
-        walk = _scan_delimited if call.delimiter else _scan_flat
-        for name, value, witness in walk(index, call, self._low, self._high, skips_max):
+        self._skips_left = skips_max
+        walk = self._scan_delimited if call.delimiter else self._scan_flat
+        for name, value, witness in walk(index, self._low, self._high):
             if not value:
                 if not name and call.reverse:
                     continue  # No name precedes the empty name.
@@ -102,59 +112,66 @@ class Pager:
         else:
             self._low = name + b"\0"
 
-
-def _scan_flat(
-    index: Index, call: wire.ListCall, low: bytes, high: bytes, skips_max: int
-) -> Iterable[NameRow]:
-    """Yield every matching name in order. An empty value signals a pause."""
-    base = rows.REGISTER_TABLE + call.range_id
-    flag_mask = call.visible_flags
-    include_tombstones = call.dead
-    for name, value in _scan_in_name_order(index, base, low, high, reverse=call.reverse):
-        if include_tombstones or value[16] & flag_mask:
-            yield name, value, b""
-            continue
-        skips_max -= 1
-        if not skips_max:
-            yield name, b"", b""
-
-
-def _scan_delimited(
-    index: Index, call: wire.ListCall, low: bytes, high: bytes, skips_max: int
-) -> Iterator[NameRow]:
-    """Yield names and common prefixes in order.
-
-    An empty value signals a pause.
-
-    Each common prefix has a witness, the first live name under it. A prefix is listed if a name
-    under it lies beyond the marker. It is skipped if it equals the marker, because the previous
-    page ended with it.
-    """
-    prefix, delimiter, flag_mask = call.prefix, call.delimiter, call.visible_flags
-    base = rows.REGISTER_TABLE + call.range_id
-    while True:
-        jumped = False
-        for name, value in _scan_in_name_order(index, base, low, high, reverse=call.reverse):
-            if not (call.dead or rows.peek_flags(value) & flag_mask):
-                skips_max -= 1
-                if not skips_max:
+    def _scan_flat(self, index: Index, low: bytes, high: bytes) -> Iterator[NameRow]:
+        """Yield every visible name in order. An empty value signals a pause."""
+        call = self._call
+        base, reverse = rows.REGISTER_TABLE + call.range_id, call.reverse
+        flag_mask, include_tombstones = call.visible_flags, call.dead
+        high = high or MAX_KEY
+        while low < high:
+            visible, skipped = None, 0
+            for name, value in _scan_in_name_order(index, base, low, high, reverse=reverse):
+                if include_tombstones or value[16] & flag_mask:
+                    visible, skipped = name, 0
+                    yield name, value, b""
+                    continue
+                skipped += 1
+                self._skips_left -= 1
+                if skipped % GAP_ROWS and self._skips_left:
+                    continue
+                if reverse:
+                    gap = name, high if visible is None else visible
+                else:
+                    gap = low if visible is None else visible + b"\0", name + b"\0"
+                known_low, known_high = self._gaps.add(call.range_id, flag_mask, gap)
+                if not self._skips_left:
                     yield name, b"", b""
-                continue
-            cut = name.find(delimiter, len(prefix))
-            if cut < 0:
-                yield name, value, b""
-                continue
-            common_prefix = name[: cut + len(delimiter)]
-            if call.reverse or common_prefix != call.marker:
-                yield common_prefix, value, name
-            if call.reverse:
-                high = common_prefix
+                if reverse and known_low < gap[0]:
+                    high = known_low
+                    break
+                if not reverse and known_high > gap[1]:
+                    low = known_high
+                    break
             else:
-                low = _after_prefix(common_prefix)
-            jumped = True
-            break
-        if not jumped:
-            return
+                return
+
+    def _scan_delimited(self, index: Index, low: bytes, high: bytes) -> Iterator[NameRow]:
+        """Yield names and common prefixes in order.
+
+        An empty value signals a pause.
+
+        Each common prefix has a witness, the first live name under it. A prefix is listed if a name
+        under it lies beyond the marker. It is skipped if it equals the marker, because the previous
+        page ended with it.
+        """
+        call = self._call
+        prefix, delimiter = call.prefix, call.delimiter
+        while True:
+            for name, value, _ in self._scan_flat(index, low, high):
+                cut = name.find(delimiter, len(prefix)) if value else -1
+                if cut < 0:
+                    yield name, value, b""
+                    continue
+                common_prefix = name[: cut + len(delimiter)]
+                if call.reverse or common_prefix != call.marker:
+                    yield common_prefix, value, name
+                if call.reverse:
+                    high = common_prefix
+                else:
+                    low = _after_prefix(common_prefix)
+                break
+            else:
+                return
 
 
 def _bounds(call: wire.ListCall) -> tuple[bytes, bytes]:

@@ -47,7 +47,9 @@ class RangeCalls:
             _reply_page(connection, call, message, page)
             return
         pager = Pager(
-            msgspec.structs.replace(message, cached_digest=b""), device=device.identity.device
+            msgspec.structs.replace(message, cached_digest=b""),
+            device=device.identity.device,
+            gaps=device.listing_gaps,
         )
         version = _version(device, message)
         page = pager.step(device.index)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 
 from core.errors import Corrupt
@@ -28,10 +29,14 @@ class SplitCalls:
         self._registers = registers
         self._spawn = spawn
         self.operations = {
-            wire.RANGE_LOAD: _handle_load,
+            wire.RANGE_LOAD: self._load,
             wire.SCAN: self._scan,
             wire.READ_MANY: self._read_many,
         }
+
+    def _load(self, device: Device, connection: ServerConnection, call: Frame) -> None:
+        if not _reply_load(device, connection, call):
+            self._spawn(_continue_load(device, connection, call))
 
     def _admit(
         self,
@@ -134,10 +139,31 @@ def _range_head(fence: RangeFence) -> bytes:
     return wire.encode(wire.ReplicaState(floor=fence.floor, generation=fence.generation))
 
 
-def _handle_load(device: Device, connection: ServerConnection, call: Frame) -> None:
-    stats = device.stats(split_wire.decode_load_call(call.head).range_id)
+def _reply_load(device: Device, connection: ServerConnection, call: Frame) -> bool:
+    """Reply with a range's load, or return False if its rows are still being counted."""
+    range_id = split_wire.decode_load_call(call.head).range_id
+    stats = device.stats(range_id)
+    not_live = stats.stored_count - stats.live_count
+    unlisted = device.unlisted_counts.step(range_id) if not_live else 0
+    if unlisted is None:
+        return False
     free_bytes = device.disk.free_bytes() + device.reserved_bytes - FULL_RESERVE_BYTES
     load = split_wire.Load(
-        stats.live_count, stats.record_bytes, max(0, free_bytes), device.generation.number
+        stats.live_count + unlisted,
+        stats.record_bytes,
+        max(0, free_bytes),
+        device.generation.number,
+        not_live - unlisted,
     )
     connection.reply(call, wire.OK, wire.encode(load))
+    return True
+
+
+async def _continue_load(device: Device, connection: ServerConnection, call: Frame) -> None:
+    try:
+        await asyncio.sleep(0)
+        while not _reply_load(device, connection, call):  # noqa: ASYNC110
+            await asyncio.sleep(0)
+    except Corrupt as error:
+        device.on_index_corrupt(error)
+        connection.reply(call, wire.FAILED)
