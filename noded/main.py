@@ -42,6 +42,7 @@ from store.cluster_store import ClusterStore
 from store.connect import connect
 from store.rebalance.conductor import Conductor
 from store.repair.agent import Agent
+from store.shards import ShardLimits
 from store.sweep import agent as sweep
 
 NICE = 5  # Lower priority, so that client requests come first when CPUs are scarce.
@@ -54,7 +55,8 @@ async def serve(data: Path) -> None:
     config = installation.config()
     env = RealEnv()
     cluster = connect(installation, env, background=True)
-    store = ClusterStore(cluster)
+    # Lifecycle rules empty shards, which this process then merges.
+    store = ClusterStore(cluster, shard_limits=ShardLimits(rows=config.shard_rows))
     record_events(store.changes)  # For lifecycle rules. The proxies deliver the events.
     rings = RingStore(installation.ring)
     agent = Agent(cluster, store, config.node)

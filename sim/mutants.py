@@ -32,7 +32,8 @@ MUTANTS = {
 }
 
 # Random histories rarely or never expose these mutants. They are tested with fixed schedules in
-# tests/sim/test_ring_change.py, test_exactly_once.py, test_split.py and test_version_pages.py.
+# tests/sim/test_ring_change.py, test_exactly_once.py, test_split.py, test_merge.py and
+# test_version_pages.py.
 SCHEDULED = {
     "no-joint-majority": "only the old replicas form the quorum while a range moves",
     "sweep-without-grace": "the sweep deletes unreferenced blobs regardless of age",
@@ -54,6 +55,16 @@ SCHEDULED = {
     "split-retired-early": "children are retired while their split can still be published",
     "split-expires-copies": "the expirer acts on an outdated copy instead of the current shard",
     "shards-unfenced": "a change of versioning or a deletion fences only the first shard",
+    "merge-fences-one-parent": "the final copy of a merge fences only the first parent",
+    "merge-not-adjacent": "a merge starts although another one has replaced some of its parents",
+    "merge-one-floor": "a merged shard inherits the tombstone floor of only its first parent",
+    "merge-forgets-inherited-floor": "a merged shard lacks the floors that its parents inherited",
+    "merge-purges-without-floor": "a merge omits tombstones without raising the tombstone floor",
+    "merge-purges-markers": "a merge omits the keys whose newest version is a delete marker",
+    "merge-purges-new-tombstones": "a merge also omits the tombstones of its own stage",
+    "merge-shares-stage": "a merge runs at the stage of the tombstones that it omits",
+    "merge-unsettled": "a merge fences its parents before the writes of the last stage finish",
+    "listing-skips-fenced": "a listing skips an empty shard although that shard is fenced",
 }
 
 # Rules of the change counters, each with a fixed schedule in tests/sim/test_cached_reads.py.

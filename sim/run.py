@@ -9,7 +9,7 @@ Checked properties:
 - *kept*: a reopened device has its previous data, or has detected the loss.
 - *alive*: after healing, every name can be read.
 - *versions*: the history of a versioned container is linearizable.
-- *sharded*: after splits, each name is stored only in the shard that covers it.
+- *sharded*: after splits and merges, each name is stored only in the shard that covers it.
 - *changes*: each consumer receives every change of a key, in order, and no other.
 - *swept*: no unreferenced blob or tombstone remains, and every referenced blob exists.
 """

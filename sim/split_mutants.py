@@ -1,4 +1,4 @@
-"""Mutants of the split protocol. `sim.mutants` describes them."""
+"""Mutants of the protocol that splits and merges shards. `sim.mutants` describes them."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ import msgspec
 
 from core.errors import NotFound
 from objectd import split_wire, wire
-from sim.injection import Patch, Patches, returning
-from store import envelope, object_records, shards
+from sim.injection import Patch, Patches, returning, skip
+from store import envelope, object_records, ranges, shards
 from store.cluster import Replicas
 from store.containers import Containers
 from store.majority import Majority
-from store.record import ContainerRecord, Split
-from store.split import copy
+from store.record import ContainerRecord, Shard, Split
+from store.split import copy, splitter
 from store.split.copy import Children, RangeCopy
 from store.split.splitter import Cleanup, Splitter
 
@@ -23,15 +23,52 @@ Original = Callable[..., Any]
 
 
 async def _final_pass_unfenced(
-    _original: Original, _splitter: Splitter, range_copy: RangeCopy, children: Children
+    _original: Original, _splitter: Splitter, copies: Sequence[RangeCopy], children: Children
 ) -> None:
-    await range_copy.run_pass(children.stage - 1, children)
+    for range_copy in copies:
+        await range_copy.run_pass(children.stage - 1, children)
 
 
 async def _fence_without_copy(
-    _original: Original, _splitter: Splitter, range_copy: RangeCopy, children: Children
+    _original: Original, _splitter: Splitter, copies: Sequence[RangeCopy], children: Children
 ) -> None:
-    await range_copy.survey(children.stage)
+    for range_copy in copies:
+        await range_copy.survey(children.stage)
+
+
+async def _fence_first_parent(
+    original: Original, owner: Splitter, copies: Sequence[RangeCopy], children: Children
+) -> None:
+    await original(owner, copies[:1], children)
+    await _final_pass_unfenced(original, owner, copies[1:], children)
+
+
+def _first_floor(original: Original, parents: Sequence[Shard], floors: Sequence[bytes]) -> Any:
+    return original(parents[:1], floors[:1])
+
+
+def _own_floors(original: Original, _parents: Sequence[Shard], floors: Sequence[bytes]) -> Any:
+    return original([Shard(b"", b"")], floors)
+
+
+def _purge_without_floor(original: Original, range_copy: RangeCopy, scanned: object) -> Any:
+    floor = range_copy.floor
+    remaining = original(range_copy, scanned)
+    range_copy.floor = floor
+    return remaining
+
+
+def _purge_at_any_stage(original: Original, row: split_wire.ScannedName, below: int) -> Any:
+    return original(row, below and wire.RETIRED_STAGE)
+
+
+def _purge_unless_live(original: Original, row: split_wire.ScannedName, below: int) -> Any:
+    flags = row.flags if row.flags & wire.LIVE else wire.TOMBSTONE
+    return original(msgspec.structs.replace(row, flags=flags), below)
+
+
+def _first_position(original: Original, shard_map: Sequence[Shard], ids: Sequence[bytes]) -> Any:
+    return original(shard_map, ids[:1])
 
 
 def _any_replica(_original: Original, _replicas: Replicas) -> Majority:
@@ -56,9 +93,13 @@ def _without_lineage(original: Original, *arguments: Any) -> split_wire.Record:
 
 
 def _without_floor(
-    original: Original, record: ContainerRecord, split: Split, bounds: Sequence[bytes], _: bytes
+    original: Original,
+    record: ContainerRecord,
+    split: Split,
+    bounds: Sequence[bytes],
+    floors: Sequence[bytes],
 ) -> Any:
-    return original(record, split, bounds, b"")
+    return original(record, split, bounds, [b""] * len(floors))
 
 
 def _has_parent(_original: Original, record: ContainerRecord, split: Split) -> bool:
@@ -66,10 +107,10 @@ def _has_parent(_original: Original, record: ContainerRecord, split: Split) -> b
 
 
 async def _read_without_cancelling(
-    _original: Original, splitter: Splitter, cleanup: Cleanup
+    _original: Original, owner: Splitter, cleanup: Cleanup
 ) -> ContainerRecord | None:
     try:
-        return (await splitter._containers.read(cleanup.account, cleanup.container)).record
+        return (await owner._containers.read(cleanup.account, cleanup.container)).record
     except NotFound:
         return None
 
@@ -95,4 +136,14 @@ PATCHES: Patches = {
         Patch(object_records, "_shard_register", lambda _, _handle, reported: reported)
     ],
     "shards-unfenced": [Patch(Containers, "_fence_all", _fence_first_shard)],
+    "merge-fences-one-parent": [Patch(Splitter, "_copy_fenced", _fence_first_parent)],
+    "merge-not-adjacent": [Patch(shards, "position_of", _first_position)],
+    "merge-one-floor": [Patch(shards, "_highest_floor", _first_floor)],
+    "merge-forgets-inherited-floor": [Patch(shards, "_highest_floor", _own_floors)],
+    "merge-purges-without-floor": [Patch(RangeCopy, "_without_purged", _purge_without_floor)],
+    "merge-purges-markers": [Patch(copy, "_may_purge", _purge_unless_live)],
+    "merge-purges-new-tombstones": [Patch(copy, "_may_purge", _purge_at_any_stage)],
+    "merge-shares-stage": [Patch(splitter, "_merge_stage", lambda _, record: record.stage)],
+    "merge-unsettled": [Patch(Splitter, "_let_writes_settle", skip)],
+    "listing-skips-fenced": [Patch(ranges, "_unfenced", lambda _, rows, _stage: rows)],
 }

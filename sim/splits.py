@@ -1,7 +1,8 @@
-"""Clients that make the simulated containers split, and the checks that follow.
+"""Clients that make the simulated containers split and merge, and the checks that follow.
 
 With `LIMITS`, a shard splits at a few rows. The growth clients add names next to the contended
-ones, so the shards of those names split repeatedly while the other clients use them.
+ones and delete them again. The shards of those names therefore split and merge repeatedly while the
+other clients use them.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import contextlib
 import hashlib
 from collections.abc import Sequence
 
-from core.errors import RingstackError, Unavailable
+from core.errors import NotFound, RingstackError, Unavailable
 from objectd import wire
 from sim import history as h
 from sim.cluster import SimCluster
@@ -23,48 +24,56 @@ from store.record import ListQuery, ObjectName
 from store.shards import ShardLimits
 from store.split.splitter import CLEANUP_RANGE
 
-LIMITS = ShardLimits(rows=2, inline_bytes=2000, lease_s=3.0)
-NAMES = 8
+LIMITS = ShardLimits(rows=2, inline_bytes=2000, lease_s=3.0, settle_s=0.1)
+WAVES = 2
+NAMES = 5  # Per wave and client.
 PAUSE_S = 0.3
-CLEANUP_RATE = 0.2
+CLEANUP_RATE = 0.1
 
 
 async def grow(
     cluster: SimCluster, history: History, neighbors: Sequence[ObjectName], added: list[ObjectName]
 ) -> None:
-    """Add names that sort directly after `neighbors`, and record those in `added`.
+    """Add and delete waves of names that sort directly after `neighbors`; record them in `added`.
 
     The client sometimes also cleans up all unfinished splits, however recent. That is the behaviour
     of an expirer whose clock is far ahead.
     """
     rng, loop = cluster.fork_rng(), cluster.loop
-    for number in range(NAMES):
-        await asyncio.sleep(rng.random() * PAUSE_S)
-        proxies = [proxy for proxy in cluster.proxies if proxy.store is not None]
-        if not proxies:
-            continue
-        proxy, neighbor = rng.choice(proxies), rng.choice(neighbors)
-        assert proxy.store is not None
-        key = neighbor._replace(name=f"{neighbor.name}-{NAMES - number}")
-        work = _put(proxy.store, history, key, added, cleans_up=rng.random() < CLEANUP_RATE)
-        limited = asyncio.wait_for(work, OPERATION_TIMEOUT_S)
-        await asyncio.wait([loop.run_as(proxy.name, lambda: asyncio.ensure_future(limited))])  # noqa: B023
+    for wave in range(WAVES):
+        keys = [
+            neighbor._replace(name=f"{neighbor.name}-{WAVES - wave}{NAMES - number}")
+            for number, neighbor in enumerate(rng.choices(neighbors, k=NAMES))
+        ]
+        added += keys
+        deleted = rng.sample(keys, NAMES - 1)  # One name of each wave must survive the merges.
+        for kind, key in [*((h.PUT, key) for key in keys), *((h.DELETE, key) for key in deleted)]:
+            await asyncio.sleep(rng.random() * PAUSE_S)
+            proxies = [proxy for proxy in cluster.proxies if proxy.store is not None]
+            if not proxies:
+                continue
+            proxy = rng.choice(proxies)
+            assert proxy.store is not None
+            work = _write(proxy.store, history, kind, key, cleans_up=rng.random() < CLEANUP_RATE)
+            limited = asyncio.wait_for(work, OPERATION_TIMEOUT_S)
+            await asyncio.wait([loop.run_as(proxy.name, lambda: asyncio.ensure_future(limited))])  # noqa: B023
 
 
-async def _put(
-    store: ClusterStore,
-    history: History,
-    key: ObjectName,
-    added: list[ObjectName],
-    *,
-    cleans_up: bool,
+async def _write(
+    store: ClusterStore, history: History, kind: str, key: ObjectName, *, cleans_up: bool
 ) -> None:
     loop, body = asyncio.get_running_loop(), key.name.encode()
-    added.append(key)
-    operation = history.call("growth", h.PUT, "/".join(key[1:3]), loop.time())
-    operation.value = hashlib.md5(body, usedforsecurity=False).hexdigest()
+    operation = history.call("growth", kind, "/".join(key[1:3]), loop.time())
     with contextlib.suppress(RingstackError, TimeoutError):
-        await store.put_object(key, iter_chunks(body), draft_of)
+        try:
+            if kind == h.PUT:
+                operation.value = hashlib.md5(body, usedforsecurity=False).hexdigest()
+                await store.put_object(key, iter_chunks(body), draft_of)
+            else:
+                await store.delete_object(key)
+        except NotFound:
+            operation.finish(loop.time(), h.REFUSED)
+            return
         operation.finish(loop.time(), h.OK)
         if cleans_up:
             await clean_up(store)

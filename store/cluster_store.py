@@ -69,15 +69,15 @@ from store.record import (
     ObjectName,
     ObjectPage,
     ObjectRecord,
-    ObjectRow,
     StoredObject,
     VersionSummary,
 )
 from store.record_cache import RecordCache
 from store.register_types import MutationResult, Register, unchanged_record
 from store.registers import Registers
-from store.shard_listing import object_page
+from store.shard_listing import as_object_page, object_page
 from store.shards import ShardLimits
+from store.split.merge_monitor import MergeMonitor
 from store.split.monitor import ShardMonitor
 from store.split.splitter import Splitter
 from store.version_listing import VersionListing
@@ -86,7 +86,7 @@ from store.version_listing import VersionListing
 class ClusterStore:
     """Accounts, containers and objects on the ring.
 
-    With `shard_limits`, this process splits the containers to which it writes. A process that
+    With `shard_limits`, this process splits and merges the shards that it uses. A process that
     serves client reads passes a `cache` for records. Such a process also keeps one replica of each
     blob that it writes in the page cache. `shares_containers` means that other processes serve
     clients from the same containers, so a change of a container waits for their caches to expire.
@@ -141,13 +141,14 @@ class ClusterStore:
         self.splitter = Splitter(cluster, self.registers, self._containers, limits)
         if shard_limits is not None:
             self.records.monitor = ShardMonitor(cluster, self.splitter, limits)
+            self.records.merges = MergeMonitor(cluster, self._containers, self.splitter, limits)
         self.cached = CachedReads(self._containers, cache, self.blobs)
         self.time = self.records.deletion_clock
         # Bound directly, so that reads pass through no extra coroutine.
         self.get_object = self.records.get_object
         self.own_blobs = self.records.own_blobs
         self.list_versions = VersionListing(
-            self.registers, self.ranges, self._containers, self.pages
+            self.registers, self.ranges, self._containers, self.pages, self.records
         ).list_versions
         policies = cluster.epoch.policies
         # The default policy comes first.
@@ -210,17 +211,13 @@ class ClusterStore:
     async def list_objects(
         self, account: str, container: str, query: ListQuery, *, space: str = OBJECTS
     ) -> ObjectPage:
+        on_passed = self.records.listing_observer(account, container)
 
         async def use(handle: ContainerHandle) -> ObjectPage:
             listed = await object_page(
-                self.ranges, handle.record, query, VersionSummary, space=space
+                self.ranges, handle.record, query, VersionSummary, space=space, on_passed=on_passed
             )
-            memo = {} if listed.memo is None else listed.memo
-            page: ObjectPage | None = memo.get(ObjectPage)
-            if page is None:
-                rows = [ObjectRow(row.name, row.summary) for row in listed.rows]
-                page = memo[ObjectPage] = ObjectPage(rows, listed.truncated, memo)
-            return page
+            return as_object_page(listed)
 
         return await self._containers.with_handle(account, container, use)
 

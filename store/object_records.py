@@ -16,6 +16,7 @@ import msgspec
 
 from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, Refused, RingstackError
 from core.limits import INLINE_BYTES_MAX
+from objectd import wire
 from ring.policy import Policy
 from store import envelope, names, object_lock, versions
 from store.blobs import Blobs
@@ -62,7 +63,9 @@ from store.record import (
 from store.register_types import Decide, MutationResult, NewRecord, Register, StoredRecord
 from store.registers import Registers
 from store.resumable import ResumableWrites
+from store.shard_listing import OnPassed
 from store.shards import TINY_BYTES
+from store.split.merge_monitor import MergeMonitor
 from store.split.monitor import ShardMonitor
 
 log = logging.getLogger("ringstack.store")
@@ -101,6 +104,7 @@ class ObjectRecords:
         self._cluster = cluster
         self._long_version_bytes = long_version_bytes
         self.monitor: ShardMonitor | None = None  # Set in a process that splits containers.
+        self.merges: MergeMonitor | None = None  # Set together with `monitor`.
 
     # -- Reading -----------------------------------------------------------------------------------
 
@@ -188,12 +192,34 @@ class ObjectRecords:
                 run = partial(
                     self._registers.mutate, register, needs_inline=inline, attempt=attempt
                 )
-                return await self._changes.record(handle, where, decide, describe, run)
-            return await self._registers.mutate(
-                register, decide, needs_inline=inline, series=series.encode(), attempt=attempt
-            )
+                outcome = await self._changes.record(handle, where, decide, describe, run)
+            else:
+                outcome = await self._registers.mutate(
+                    register, decide, needs_inline=inline, series=series.encode(), attempt=attempt
+                )
+            if handle.record.shards and where.space == OBJECTS:
+                self._count_deletion(where[:2], handle, register.name, outcome)
+            return outcome
 
         return await self.writes.run(where, use, request_id)
+
+    def _count_deletion(
+        self,
+        location: tuple[str, str],
+        handle: ContainerHandle,
+        name: bytes,
+        outcome: MutationResult,
+    ) -> None:
+        """Report a mutation of an object to the merge monitor, unless the object is still live."""
+        flags = outcome.before.flags if outcome.new is None else outcome.new.flags
+        if self.merges is not None and len(handle.record.shards) > 1 and not flags & wire.LIVE:
+            self.merges.count_deletion(location, handle.record.shards, name)
+
+    def listing_observer(self, account: str, container: str) -> OnPassed | None:
+        """Return the function that reports the shards of a listing to the merge monitor."""
+        if self.merges is None:
+            return None
+        return partial(self.merges.count_listing, (account, container))
 
     def inline_bytes_max(self, handle: ContainerHandle, where: ObjectName) -> int:
         """Return the size of the largest body that may be stored in the register of `where`."""
@@ -446,8 +472,11 @@ class ObjectRecords:
             if register == register_of(handle, where) and self._changes.has_consumers(
                 handle, where
             ):
-                return await self._changes.record(handle, where, decide, decide.describe, run)
-            return await run(decide)
+                outcome = await self._changes.record(handle, where, decide, decide.describe, run)
+            else:
+                outcome = await run(decide)
+            self._count_deletion(where[:2], handle, reported.name, outcome)
+            return outcome
 
         try:
             return await self._containers.with_handle(needed.account, needed.container, use)

@@ -264,6 +264,22 @@ class Ranges:
                 totals.append(agreed)
         return totals
 
+    async def empty_ranges(
+        self, range_ids: Sequence[bytes], stage: int, *, hidden: bool = False
+    ) -> set[bytes]:
+        """Return those of the ranges in which a listing at `stage` would find no row.
+
+        This takes one call per device. A range counts as empty only if a majority agrees on its
+        digest and is not fenced at a later stage, as for a page. `hidden` is that of `page`.
+        """
+        empty = set()
+        for range_id, rows in (await self._fetch_stats(range_ids)).items():
+            if not any(_has_rows(row, hidden=hidden) for row in rows.values()):
+                current = _unfenced(rows, stage)
+                if self._agreed_totals(range_id, current) is not None:
+                    empty.add(range_id)
+        return empty
+
     async def _disputed_totals(
         self, range_id: bytes, stage: int, rows: Mapping[int, wire.RangeStats]
     ) -> Totals:
@@ -418,11 +434,19 @@ class _Merge(Generic[S]):
             )
             pages, majority = await self._ranges.pages_to_merge(chunk, self._summary)
             merged, ended = self._merge(pages)
-            yield await self._resolve_all(merged, pages, majority)
+            rows = await self._resolve_all(merged, pages, majority)
+            yield rows
             skip_to = self._take_skip_marker()
             if skip_to is None and ended:
                 return
             marker = skip_to or merged[-1].name.encode()
+            if not rows:  # Skip the deleted names that follow, as an agreed page does.
+                peek = msgspec.structs.replace(chunk, marker=marker, limit=1, dead=False)
+                pages, _ = await self._ranges.pages_to_merge(peek, self._summary)
+                firsts = [page.rows[0].name.encode() for page in pages.values() if page.rows]
+                if not firsts:
+                    return
+                marker = max(firsts) + b"\0" if chunk.reverse else _just_below(min(firsts))
 
     def _take_skip_marker(self) -> bytes | None:
         skip_to, self._skip_to = self._skip_to, None
@@ -506,6 +530,20 @@ class _Merge(Generic[S]):
         if self._call.reverse:
             return common.encode()
         return common.encode() + "\U0010ffff".encode() * 256
+
+
+def _just_below(name: bytes) -> bytes:
+    """Return a marker below `name` that no other UTF-8 name exceeds without exceeding `name`."""
+    return name[:-1] + bytes((name[-1] - 1, 0xFF)) if name[-1] else name[:-1]
+
+
+def _has_rows(replica: wire.RangeStats, *, hidden: bool) -> bool:
+    return bool(replica.stored_count if hidden else replica.count)
+
+
+def _unfenced(rows: Mapping[int, wire.RangeStats], stage: int) -> dict[int, wire.RangeStats]:
+    """Return the statistics of the replicas that accept calls at `stage`, by device."""
+    return {device: row for device, row in rows.items() if row.stage <= stage}
 
 
 def _is_large_and_busy(replicas: Sequence[wire.RangeStats], now_us: int) -> bool:

@@ -253,7 +253,7 @@ class Shard(msgspec.Struct, array_like=True, frozen=True):
     """The index range of the objects from the name `lower` up to the next shard's `lower`.
 
     `lower` is a prefix of a UTF-8 name. `floor` is the highest tombstone floor of the ranges from
-    which this one was split, or empty.
+    which this one was split or merged, or empty.
     """
 
     lower: bytes
@@ -263,6 +263,8 @@ class Shard(msgspec.Struct, array_like=True, frozen=True):
 
 class Split(msgspec.Struct, array_like=True, frozen=True):
     """An attempt to replace the range `parent` with `children`.
+
+    A merge has one child, which also replaces some of the shards that follow `parent`.
 
     Attributes:
         stage: The container's stage at the start. The attempt is cancelled at any other stage.

@@ -1,8 +1,8 @@
-"""The shard map of a container, and the rules for splitting its index. Pure.
+"""The shard map of a container, and the rules for splitting and merging its shards. Pure.
 
 A container's objects start in one index range. As the container grows, a range is split by name
-into *shards*, which the ring spreads over all devices. Uploads, parts and older versions are not
-sharded. See docs/internals/sharding.md.
+into *shards*, which the ring spreads over all devices. As it shrinks, adjacent shards are merged.
+Uploads, parts and older versions are not sharded. See docs/internals/sharding.md.
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ from store.record import OBJECTS, ContainerRecord, ListQuery, Shard, Split
 
 MAP_BYTES_MAX = 4 * MIB  # A container whose record is larger is not split further.
 CHILDREN_MAX = 64  # Per split.
+PARENTS_MAX = 1024  # Per merge.
+TOMBSTONES_MAX = 100_000  # Per merge, because requests wait while it scans them.
 # A range that is smaller than this is not worth moving off a device that is short of space.
 CROWDED_ROWS_MIN = 1000
 # A body up to this size is always inline, because a blob's header and index rows would be larger.
@@ -34,19 +36,21 @@ _lower_bound = attrgetter("lower")
 
 
 class ShardLimits(NamedTuple):
-    """Thresholds and timing of splits. Tests and the simulator use smaller values.
+    """Thresholds and timing of splits and merges. Tests and the simulator use smaller values.
 
     Attributes:
-        rows: Objects at which a range is split.
+        rows: Keys, including those under a delete marker, at which a range is split.
         record_bytes: Total size of its records at which a range is split.
         inline_bytes: Total size of its records at which a range stops storing bodies inline.
         lease_s: Time without progress after which a split counts as abandoned.
+        settle_s: Time in which the writes from before a merge must finish.
     """
 
     rows: int = SHARD_ROWS
     record_bytes: int = 256 * MIB
     inline_bytes: int = 128 * MIB
     lease_s: float = 60.0
+    settle_s: float = 0.5
 
 
 # -- The map --------------------------------------------------------------------------------------
@@ -95,27 +99,41 @@ def is_pending(record: ContainerRecord, split: Split) -> bool:
     return pending is not None and pending.children == split.children
 
 
-def with_children(
-    record: ContainerRecord, split: Split, bounds: Sequence[bytes], floor: bytes
-) -> ContainerRecord:
-    """Return the record in which the children of a pending split replace their parent.
+def position_of(shards: Sequence[Shard], range_ids: Sequence[bytes]) -> int | None:
+    """Return the position at which the map has exactly these adjacent ranges, or None."""
+    mapped = [shard.range_id for shard in shards]
+    if range_ids[0] not in mapped:
+        return None
+    position = mapped.index(range_ids[0])
+    return position if mapped[position : position + len(range_ids)] == list(range_ids) else None
 
-    `bounds` has the lower bound of each child after the first. `floor` is the parent's tombstone
-    floor, or b"".
+
+def with_children(
+    record: ContainerRecord, split: Split, bounds: Sequence[bytes], floors: Sequence[bytes]
+) -> ContainerRecord:
+    """Return the record in which the children of a pending split or merge replace their parents.
+
+    `bounds` has the lower bound of each child after the first. `floors` has the tombstone floor of
+    each parent, or b"". The parents are the adjacent shards from `split.parent` on.
     """
     shards = shards_of(record)
-    position = [shard.range_id for shard in shards].index(split.parent)
-    parent = shards[position]
-    # No client wrote to the parent at a later stage, and the children's requests must be above it.
+    start = [shard.range_id for shard in shards].index(split.parent)
+    stop = start + len(floors)
+    # No client wrote to a parent at a later stage, and the children's requests must be above it.
     newest_request = pack_ballot(split.stage, CLOCK_MAX_US, PROPOSER_MAX, CONFIG_MAX)
-    floor = max(parent.floor, floor, key=envelope.request_order)
-    floor = min(floor, newest_request, key=envelope.request_order)
+    floor = min(
+        _highest_floor(shards[start:stop], floors), newest_request, key=envelope.request_order
+    )
     children = (
         Shard(lower, range_id, floor)
-        for lower, range_id in zip((parent.lower, *bounds), split.children, strict=True)
+        for lower, range_id in zip((shards[start].lower, *bounds), split.children, strict=True)
     )
-    new_map = (*shards[:position], *children, *shards[position + 1 :])
+    new_map = (*shards[:start], *children, *shards[stop:])
     return replace(record, stage=split.stage + 1, shards=new_map, split=None)
+
+
+def _highest_floor(parents: Sequence[Shard], floors: Sequence[bytes]) -> bytes:
+    return max(*(parent.floor for parent in parents), *floors, key=envelope.request_order)
 
 
 def unused_ranges(record: ContainerRecord | None, range_ids: Sequence[bytes]) -> list[bytes]:
@@ -144,6 +162,37 @@ def child_count(load: Load, limits: ShardLimits) -> int:
         return max(1, min(math.floor(2 * fill), load.rows, CHILDREN_MAX))
     is_crowded = load.rows >= CROWDED_ROWS_MIN and 2 * load.record_bytes >= load.free_bytes
     return 2 if is_crowded else 1
+
+
+def merge_run(loads: Mapping[int, Load], position: int, limits: ShardLimits) -> range:
+    """Return the adjacent positions around `position` whose shards fit into one.
+
+    `loads` has the measured shards by position. The run takes its smaller neighbor until it would
+    exceed half of a limit, which is the size of a new child. A merged shard must therefore double
+    before it is split, and two children must halve before they are merged. The run is empty if the
+    shard at `position` is too large alone.
+    """
+    run = range(position, position)
+    rows = record_bytes = tombstones = 0
+    neighbors = [position]
+    while len(run) < PARENTS_MAX:
+        fitting = [
+            (load.rows, neighbor)
+            for neighbor in neighbors
+            if (load := loads.get(neighbor)) is not None
+            and 2 * (rows + load.rows) <= limits.rows
+            and 2 * (record_bytes + load.record_bytes) <= limits.record_bytes
+            and tombstones + load.tombstones <= TOMBSTONES_MAX
+        ]
+        if not fitting:
+            break
+        _, added = min(fitting)
+        rows += loads[added].rows
+        record_bytes += loads[added].record_bytes
+        tombstones += loads[added].tombstones
+        run = range(min(run.start, added), max(run.stop, added + 1))
+        neighbors = [run.start - 1, run.stop]
+    return run
 
 
 def choose_bounds(live_names: Sequence[bytes], count: int) -> list[bytes]:

@@ -11,6 +11,7 @@ from store import names, version_order, versions
 from store.concurrent import map_concurrently
 from store.containers import ContainerHandle, Containers
 from store.object_records import (
+    ObjectRecords,
     register_of,
 )
 from store.page_store import PageStore
@@ -35,8 +36,14 @@ class VersionListing:
     """Implementation of `Store.list_versions`."""
 
     def __init__(
-        self, registers: Registers, ranges: Ranges, containers: Containers, pages: PageStore
+        self,
+        registers: Registers,
+        ranges: Ranges,
+        containers: Containers,
+        pages: PageStore,
+        records: ObjectRecords,
     ) -> None:
+        self._records = records
         self._registers = registers
         self._ranges = ranges
         self._containers = containers
@@ -50,9 +57,11 @@ class VersionListing:
             where = ObjectName(account, container, query.marker)
             rows = await self._versions_of(where, after, query)
 
+        on_passed = self._records.listing_observer(account, container)
+
         async def use(handle: ContainerHandle) -> ListedPage[VersionSummary]:
             return await object_page(
-                self._ranges, handle.record, query, VersionSummary, hidden=True
+                self._ranges, handle.record, query, VersionSummary, hidden=True, on_passed=on_passed
             )
 
         listed = await self._containers.with_handle(account, container, use)

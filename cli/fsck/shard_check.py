@@ -1,7 +1,7 @@
 """Checks of sharded containers: the names in each shard, and the ranges that hold stale copies.
 
-A split copies records, so the children of an unpublished split and the parent of a published one
-hold stale copies. Their replicas may differ, and their records may reference deleted blobs.
+A split or merge copies records. Its children hold stale copies until it is published, and its
+parents afterwards. Their replicas may differ, and their records may reference deleted blobs.
 """
 
 from __future__ import annotations

@@ -193,5 +193,9 @@ class NodeSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     ] = 86_400
     shard_rows: Annotated[
         int,
-        Meta(ge=2, description="The number of objects at which a bucket's index range is split."),
+        Meta(
+            ge=2,
+            description="The number of keys at which a bucket's index range is split. Adjacent "
+            "shards merge when they have half as many together.",
+        ),
     ] = SHARD_ROWS

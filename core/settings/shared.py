@@ -15,7 +15,7 @@ DAEMONS_BY_FIELD = {
     "encrypt_objects": ("proxy",),
     "storage_classes": ("proxy", "noded"),
     "lifecycle_day_s": ("noded",),
-    "shard_rows": ("proxy",),
+    "shard_rows": ("proxy", "noded"),
     "backup": ("noded",),
     "identity_settings": ("apid",),
     "image": ("apid",),

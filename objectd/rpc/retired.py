@@ -1,4 +1,4 @@
-"""Removal of the rows of retired ranges, which a split has replaced or abandoned.
+"""Removal of the rows of retired ranges, which a split or merge has replaced or abandoned.
 
 The fence at `wire.RETIRED_STAGE` stays, so that no late write or repair brings a row back.
 """

@@ -1,4 +1,4 @@
-"""A live client that makes the test bucket split repeatedly, and checks its listings."""
+"""A live client that makes the test bucket's shards split and merge, and checks its listings."""
 
 from __future__ import annotations
 
@@ -11,16 +11,19 @@ from cli.object_client.clients import Failed, S3Client
 from core.installation import Installation
 from sim.chaos.workload import CONTAINER, TIMEOUT_S, Endpoints
 
-SHARD_ROWS = 6
-PAUSE_S = 0.1
+SHARD_ROWS = 8
+PAUSE_S = 0.05
 LIST_EVERY = 30  # Writes between two listings.
+WAVE_NAMES = 60  # The client adds this many names, and then deletes most of them.
+KEPT_NAMES = 3  # Per wave.
 NAMES_MAX = 10**6
 
 
 class GrowthClient:
-    """Client that adds names directly after the contended ones, so that their shards split.
+    """Client that adds names directly after the contended ones, and deletes them again.
 
-    `violations` lists the listings that were out of order or lacked an acknowledged name.
+    The shards of the contended names therefore split and merge. `violations` lists the listings
+    that were out of order, lacked an acknowledged name or showed a deleted one.
     """
 
     def __init__(self, endpoints: Endpoints, *, keys: int, seed: int) -> None:
@@ -28,10 +31,12 @@ class GrowthClient:
         self._keys = keys
         self._random = random.Random(seed)
         self._acknowledged: set[str] = set()
+        self._deleted: set[str] = set()
+        self._to_delete: list[str] = []
         self.violations: list[str] = []
 
     async def run(self) -> None:
-        """Add names and list the bucket until cancelled."""
+        """Add and delete names and list the bucket until cancelled."""
         e = self._endpoints
         async with S3Client(e.s3_url, e.access_key, e.secret_key, e.region, resend=False) as s3:
             for number in itertools.count():
@@ -41,19 +46,34 @@ class GrowthClient:
                         await self._step(s3, number)
 
     async def _step(self, s3: S3Client, number: int) -> None:
-        # Each name sorts before the earlier ones, so it lands in the contended name's shard.
-        name = f"name-{self._random.randrange(self._keys)}!{NAMES_MAX - number:07}"
-        if (await s3.put(CONTAINER, name, b"")).status == 200:
-            self._acknowledged.add(name)
+        if number % (2 * WAVE_NAMES) < WAVE_NAMES:
+            await self._add(s3, number)
+        elif self._to_delete:
+            name = self._to_delete.pop(self._random.randrange(len(self._to_delete)))
+            self._acknowledged.discard(name)
+            if (await s3.delete(CONTAINER, name)).status == 204:
+                self._deleted.add(name)
         if number % LIST_EVERY == 0:
             listed = [row.name for row in await s3.list(CONTAINER)]
             if listed != sorted(set(listed)):
                 self.violations.append("a listing is out of order or repeats a name")
             if missing := self._acknowledged.difference(listed):
                 self.violations.append(f"a listing lacks {min(missing)}")
+            if returned := self._deleted.intersection(listed):
+                self.violations.append(f"a listing shows the deleted name {min(returned)}")
+
+    async def _add(self, s3: S3Client, number: int) -> None:
+        # Each name sorts before the earlier ones, so it lands in the contended name's shard.
+        name = f"name-{self._random.randrange(self._keys)}!{NAMES_MAX - number:07}"
+        if (await s3.put(CONTAINER, name, b"")).status == 200:
+            self._acknowledged.add(name)
+            if number % WAVE_NAMES >= KEPT_NAMES:
+                self._to_delete.append(name)
 
 
-def count_splits(installation: Installation) -> int:
-    """Return the number of splits that the proxies of a node have logged."""
-    logs = installation.logs.glob("proxy-*.log*")
-    return sum(path.read_text(errors="replace").count("split an index range") for path in logs)
+def count_changes(installation: Installation) -> dict[str, int]:
+    """Return the numbers of splits and merges that the proxies of a node have logged."""
+    text = "".join(
+        path.read_text(errors="replace") for path in installation.logs.glob("proxy-*.log*")
+    )
+    return {"split": text.count("split an index range"), "merge": text.count("one index range")}

@@ -451,7 +451,7 @@ async def run_clients(
         if isinstance(result, Exception):  # A nemesis that failed would make the verdict worthless.
             raise result
     if SPLIT in options.nemesis:
-        faults.fault_counts[SPLIT] = growth.count_splits(installations[0])
+        faults.fault_counts |= growth.count_changes(installations[0])
     if RING in options.nemesis:
         faults.fault_counts[RING] = ring_changer.epoch_count
     violations = [text for worker in workers for text in worker.violations] + grower.violations

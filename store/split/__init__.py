@@ -1,1 +1,1 @@
-"""Online splitting of the index ranges of large containers."""
+"""Online splitting and merging of the index ranges of large containers."""

@@ -1,4 +1,4 @@
-"""Copying of a parent range's records to the children of a split.
+"""Copying of a parent range's records to the children of a split or merge.
 
 Each pass compares the parent's ballots with those that were last copied, and copies the difference.
 A pass at the parent's stage runs while clients write. A pass at the next stage fences each replica
@@ -14,12 +14,12 @@ from __future__ import annotations
 import asyncio
 import bisect
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
 import msgspec
 
-from core.ballot import ZERO, clock_of
+from core.ballot import ZERO, clock_of, stage_of
 from core.errors import Full, Moved, Unavailable
 from core.rpc.frame import Frame
 from objectd import split_wire, wire
@@ -50,9 +50,15 @@ class RangeCopy:
     The copier keeps each name and ballot in memory, about 200 bytes per row. `floor` is the highest
     tombstone floor that a replica of the parent has reported. `keep_alive`, if set, is awaited
     between batches.
+
+    Tombstones from before the stage `purges_below` are not copied. They raise `floor` instead, as
+    if the parent had reclaimed them.
     """
 
-    def __init__(self, cluster: Cluster, location: tuple[str, str], parent: bytes) -> None:
+    def __init__(
+        self, cluster: Cluster, location: tuple[str, str], parent: bytes, purges_below: int = 0
+    ) -> None:
+        self._purges_below = purges_below
         self._cluster = cluster
         self._location = location
         self._parent = parent
@@ -77,7 +83,7 @@ class RangeCopy:
             Full: The devices of a child have no free space.
             Unavailable: No majority of a range responds.
         """
-        changed = _changed_names(await self._scan(stage), self._copied)
+        changed = _changed_names(self._without_purged(await self._scan(stage)), self._copied)
 
         async def copy(batch: list[bytes]) -> None:
             while batch:
@@ -87,6 +93,20 @@ class RangeCopy:
         batches = [changed[start : start + COPY_NAMES] for start in starts]
         await map_concurrently(batches, copy, concurrency=BATCHES_IN_FLIGHT)
         return len(changed)
+
+    def _without_purged(
+        self, scanned: dict[bytes, split_wire.ScannedName]
+    ) -> dict[bytes, split_wire.ScannedName]:
+        purged = [
+            name
+            for name, row in scanned.items()
+            if _may_purge(row, self._purges_below) and name not in self._copied
+        ]
+        self._raise_floor(scanned.pop(name).ballot for name in purged)
+        return scanned
+
+    def _raise_floor(self, ballots: Iterable[bytes]) -> None:
+        self.floor = max((self.floor, *ballots), key=envelope.request_order)
 
     async def _retry(self, action: Callable[[], Awaitable[T]]) -> T:
         if self.keep_alive is not None:
@@ -142,8 +162,7 @@ class RangeCopy:
         if len(majority.sets) == 1 and propose.rolled_back_replicas(replies)[0]:
             raise _NoMajority
         frames = [frame for frame in replies.values() if frame.status == wire.OK]
-        floors = (wire.decode_replica_state(frame.head).floor for frame in frames)
-        self.floor = max(self.floor, *floors)
+        self._raise_floor(wire.decode_replica_state(frame.head).floor for frame in frames)
         return frames
 
     # -- Writing the children ---------------------------------------------------------------------
@@ -190,7 +209,7 @@ class RangeCopy:
 
 
 class Children:
-    """The ranges that replace a parent from `stage` on. `bounds` separates their names."""
+    """The ranges that replace the parents from `stage` on. `bounds` separates their names."""
 
     def __init__(self, range_ids: Sequence[bytes], bounds: Sequence[bytes], stage: int) -> None:
         self._range_ids = range_ids
@@ -208,6 +227,10 @@ class _NoMajority(Exception):
 
 def _source_quorum(replicas: Replicas) -> Majority:
     return replicas.majority
+
+
+def _may_purge(row: split_wire.ScannedName, purges_below: int) -> bool:
+    return bool(row.flags & wire.TOMBSTONE) and stage_of(row.ballot) < purges_below
 
 
 def _recency(record: Record) -> tuple[bytes, int]:

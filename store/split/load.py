@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from operator import attrgetter
 
+from core.errors import Unavailable
 from objectd import split_wire, wire
 from objectd.split_wire import Load
 from store.cluster import Cluster, Target
-from store.round import Round
+from store.round import Round, preferred_replicas
 
 TIMEOUT_S = 1.0
+SIZE_TIMEOUT_S = 5.0
+HEDGE_S = 0.5
 
 
 async def fetch_loads(
@@ -47,3 +51,20 @@ async def measure_range(cluster: Cluster, range_id: bytes) -> Load | None:
         max(load.record_bytes for load in loads),
         min(load.free_bytes for load in loads),
     )
+
+
+async def measure_size(cluster: Cluster, range_id: bytes) -> Load:
+    """Return the load of the fullest replica in a majority, without waiting for the others.
+
+    Raises:
+        Unavailable: No majority responds.
+    """
+    targets, majority, _ = cluster.index_replicas(range_id)
+    head = wire.encode(split_wire.LoadCall(range_id))
+    replies = await Round(targets, wire.RANGE_LOAD, lambda _: head, enough=majority.granted).run(
+        first=preferred_replicas(targets, majority, 0), hedge_s=HEDGE_S, timeout_s=SIZE_TIMEOUT_S
+    )
+    if not majority.granted(replies):
+        raise Unavailable("NoMajority", "no majority of a shard's replicas reports its size")
+    frames = (frame for frame in replies.values() if frame.status == wire.OK)
+    return max((split_wire.decode_load(frame.head) for frame in frames), key=attrgetter("rows"))

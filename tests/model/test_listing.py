@@ -5,17 +5,21 @@ from __future__ import annotations
 import random
 from collections.abc import Mapping, Sequence
 from typing import Any
+from unittest import mock
 
 import msgspec
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from core.ballot import pack_ballot
 from objectd import wire
-from objectd.index import rows
+from objectd.index import listing, rows
 from objectd.index.listing import Pager, list_page
+from objectd.index.listing_gaps import ListingGaps
 from objectd.index.memory import MemoryIndex
 from objectd.index.rows import RegisterRow
+from objectd.index.unlisted_counts import UnlistedCounts
 from objectd.log.record import LogPosition
 from store.majority import Majority, simple_majority
 from store.ranges import ListedRow, _Merge
@@ -220,6 +224,7 @@ class FakeReplicas:
                 put(index, name, version, live=live)
             self._indexes.append(index)
         self.settled: list[str] = []
+        self.rounds = 0
 
     @property
     def _up(self) -> list[int]:
@@ -238,6 +243,7 @@ class FakeReplicas:
     async def pages_to_merge(
         self, call: wire.ListCall, summary: type[Any]
     ) -> tuple[Mapping[int, wire.Page[Any]], Majority]:
+        self.rounds += 1
         return {n: decode(list_page(self._indexes[n], call)) for n in self._up}, simple_majority(3)
 
     async def resolve(
@@ -295,6 +301,19 @@ def test_rows_on_a_majority_need_no_quorum_read() -> None:
     assert fake_replicas.settled == ["c"]
 
 
+@pytest.mark.parametrize("reverse", [False, True])
+def test_merged_page_does_not_fetch_every_tombstone(*, reverse: bool) -> None:
+    deleted = {f"{side}{number:03}": (1, False) for side in "az" for number in range(200)}
+    fake_replicas = FakeReplicas([deleted, deleted, {**deleted, "m": (1, True)}], None)
+
+    async def work(_: World) -> Any:
+        call = call_of(ListQuery(reverse=reverse))
+        return await _Merge(fake_replicas, call, str, batch_rows=10).run()
+
+    assert [row.name for row in run(work).rows] == ["m"]
+    assert fake_replicas.rounds == 5
+
+
 def test_a_lost_summary_is_taken_from_another_replica() -> None:
     """A damaged row never hides an intact row with the same ballot.
 
@@ -331,3 +350,48 @@ def test_listing_cost_depends_on_rows_returned_not_names_skipped() -> None:
     page = decode(list_page(Counting(), call_of(ListQuery(delimiter="/"))))
     assert [row.name for row in page.rows] == ["deep/", "flat"]
     assert touched < 10
+
+
+@settings(max_examples=100)
+@given(
+    st.lists(names(), min_size=1, max_size=25),
+    st.lists(st.tuples(st.integers(0), st.booleans(), queries()), max_size=8),
+    st.integers(1, 6),
+)
+def test_gaps_hide_no_row(
+    deleted: list[str], steps: list[tuple[int, bool, ListQuery]], skips_max: int
+) -> None:
+    """Names are written between listings, which record gaps and pause at any row."""
+    index, gaps = MemoryIndex(), ListingGaps()
+    for name in deleted:
+        put(index, name, 1, live=False)
+    for number, live, query in steps:
+        name = deleted[number % len(deleted)] + "a" * (number % 2)
+        put(index, name, 2, live=live)
+        gaps.cut(RANGE, name.encode(), wire.LIVE if live else wire.TOMBSTONE)
+        for call in map(call_of, (query, ListQuery(reverse=query.reverse))):
+            pager, page = Pager(call, gaps=gaps), None
+            with mock.patch.object(listing, "GAP_ROWS", 2):
+                while page is None:
+                    page = pager.step(index, skips_max)
+            assert page == list_page(index, call)
+
+
+def test_unlisted_records_are_counted_while_they_change() -> None:
+    rng, index = random.Random(1), MemoryIndex()
+    counts = UnlistedCounts(index)
+    put(index, "template", 1, live=True)
+    template = rows.unpack_register(index.get(rows.register_key(RANGE, b"template")))
+    stored: dict[bytes, RegisterRow] = {}
+    results = []
+    for number in range(300):
+        name = b"x" * rng.choice((0, 440)) + b"%d" % rng.randrange(40)
+        row = template._replace(flags=rng.choice((wire.LIVE, wire.HIDDEN, wire.TOMBSTONE)))
+        index.put(rows.register_key(RANGE, name), rows.pack_register(row))
+        counts.update(RANGE, name, stored.get(name), row)
+        stored[name] = row
+        if number > 100:
+            results.append(counts.step(RANGE, scan_rows=1))
+            assert results[-1] in {None, sum(row.flags == wire.HIDDEN for row in stored.values())}
+    assert results[30] is None
+    assert results[-1]

@@ -28,6 +28,7 @@ from store.repair.peers import call_for_body
 from store.repair.resync import resync_device
 from store.repair.throttle import Throttle
 from tests.sim.test_exactly_once import HISTORIES
+from tests.sim.test_merge import HISTORIES as MERGE_HISTORIES
 from tests.sim.test_split import HISTORIES as SPLIT_HISTORIES
 from tests.sim.test_version_pages import HISTORIES as PAGE_HISTORIES
 from tests.support.virtual_time import World, run
@@ -285,7 +286,7 @@ def run_schedule(schedule: Schedule, broken: frozenset[str]) -> tuple[str | None
 
 
 def test_every_scheduled_mutant_has_a_schedule() -> None:
-    scripted = {*SCHEDULES, *HISTORIES, *PAGE_HISTORIES, *dict(SPLIT_HISTORIES)}
+    scripted = {*SCHEDULES, *HISTORIES, *PAGE_HISTORIES, *dict(SPLIT_HISTORIES + MERGE_HISTORIES)}
     assert scripted - MUTANTS.keys() == SCHEDULED.keys()
 
 

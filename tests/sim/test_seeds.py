@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import subprocess
 import sys
+from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -60,9 +62,14 @@ def test_moving_objects_between_policies_is_invisible_to_clients(seeds: Iterable
 @pytest.mark.parametrize(
     "count", [2, pytest.param(200, marks=pytest.mark.long)], ids=["few", "many"]
 )
-def test_splits_are_invisible_to_clients(count: int) -> None:
-    """Most of these seeds split their containers while clients use them."""
-    outcomes = [run_seed(seed) for seed in range(SPLITS_FROM, SPLITS_FROM + count)]
+def test_splits_and_merges_are_invisible_to_clients(
+    count: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Most of these seeds split and merge their containers' shards while clients use them."""
+    with caplog.at_level(logging.INFO, "ringstack.split"):
+        outcomes = [run_seed(seed) for seed in range(SPLITS_FROM, SPLITS_FROM + count)]
+    changes = Counter(message.split()[0] for message in caplog.messages)
+    assert min(changes["split"], changes["merged"]) >= count
     assert [(outcome.seed, outcome.problem) for outcome in outcomes if outcome.problem] == []
     assert any(line.endswith(" shards") for line in outcomes[0].log)
 

@@ -1,7 +1,8 @@
-"""Scripted histories of index splits.
+"""Scripted histories for the rules that splits and merges share.
 
 Each history returns True if the store behaved correctly. It runs with all rules enabled, and again
-with one rule disabled, which must make it return False.
+with one rule disabled, which must make it return False. Both runs are made with a split and with a
+merge.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from typing import Any
 
 import pytest
@@ -31,7 +33,7 @@ from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_clo
 
 BODY = bytes(range(256)) * 100
 Step = Callable[[], Awaitable[object]]
-History = Callable[[Cloud], Awaitable[bool]]
+History = Callable[[Cloud, "Change"], Awaitable[bool]]
 
 
 @contextlib.contextmanager
@@ -67,9 +69,25 @@ async def split(cloud: Cloud, *, before: Step | None = None, after: Step | None 
             return False
 
 
-async def fill(cloud: Cloud) -> None:
+async def merge(cloud: Cloud, *, before: Step | None = None, after: Step | None = None) -> bool:
+    """Merge the last two shards, as `split` splits the last one."""
+    with around(Splitter, "_copy_fenced", before=before, after=after):
+        try:
+            parents = (await cloud.store._containers.read(A, C)).object_ranges[-2:]
+            return await cloud.store.splitter.merge(A, C, parents)
+        except RingstackError:
+            return False
+
+
+Change = Callable[..., Awaitable[bool]]  # `split` or `merge`.
+
+
+async def fill(cloud: Cloud, change: Change = split) -> None:
+    """Store three names. For a merge, each of them gets a shard."""
     for name in ("a", "b", "z"):
         await cloud.put(name, b"old")
+    if change is merge:
+        assert await cloud.store.splitter.split(A, C, await parent_of(cloud), 3)
 
 
 async def read(cloud: Cloud, name: str) -> bytes | None:
@@ -85,51 +103,51 @@ async def reclaim_tombstones(cloud: Cloud) -> None:
     assert (await cloud.cluster.proxies[1].reclaim(0)).names
 
 
-async def write_during_the_copy(cloud: Cloud) -> bool:
-    await fill(cloud)
-    assert await split(cloud, before=lambda: cloud.put("z", b"new"))
+async def write_during_the_copy(cloud: Cloud, change: Change) -> bool:
+    await fill(cloud, change)
+    assert await change(cloud, before=lambda: cloud.put("z", b"new"))
     return await read(cloud, "z") == b"new"
 
 
-async def write_after_the_final_copy(cloud: Cloud) -> bool:
+async def write_after_the_final_copy(cloud: Cloud, change: Change) -> bool:
     """The write waits for the new map, and then succeeds."""
-    await fill(cloud)
+    await fill(cloud, change)
     write: list[asyncio.Task[Any]] = []
 
     async def start_write() -> None:
         write.append(cloud.as_proxy(1, lambda: cloud.put("z", b"new", store=cloud.store_of(1))))
         await asyncio.sleep(1)
 
-    assert await split(cloud, after=start_write)
+    assert await change(cloud, after=start_write)
     await write[0]
     return await read(cloud, "z") == b"new"
 
 
-async def write_that_cancels_a_stalled_split(cloud: Cloud) -> bool:
-    await fill(cloud)
-    await split(cloud, after=lambda: cloud.put("z", b"new", store=cloud.store_of(1)))
+async def write_that_cancels_a_stalled_split(cloud: Cloud, change: Change) -> bool:
+    await fill(cloud, change)
+    await change(cloud, after=lambda: cloud.put("z", b"new", store=cloud.store_of(1)))
     return await read(cloud, "z") == b"new"
 
 
-async def write_that_one_replica_missed(cloud: Cloud) -> bool:
-    await fill(cloud)
+async def write_that_one_replica_missed(cloud: Cloud, change: Change) -> bool:
+    await fill(cloud, change)
     first = cloud.cluster.proxies[0]._links.index_replicas(await parent_of(cloud)).targets[0]
     cloud.kill(first.device)
     await cloud.put("z", b"new")
     cloud.cluster.nodes[first.device].start()
     await asyncio.sleep(5)
-    assert await split(cloud)
+    assert await change(cloud)
     return await read(cloud, "z") == b"new"
 
 
-async def deletion_reclaimed_during_the_copy(cloud: Cloud) -> bool:
-    await fill(cloud)
+async def deletion_reclaimed_during_the_copy(cloud: Cloud, change: Change) -> bool:
+    await fill(cloud, change)
 
     async def delete() -> None:
         await cloud.store.delete_object(object_name("z"))
         await reclaim_tombstones(cloud)
 
-    assert await split(cloud, before=delete)
+    assert await change(cloud, before=delete)
     return await read(cloud, "z") is None
 
 
@@ -142,50 +160,50 @@ async def request_once(cloud: Cloud, request_id: bytes) -> None:
         )
 
 
-async def request_repeated_after_an_overwrite(cloud: Cloud) -> bool:
-    await fill(cloud)
+async def request_repeated_after_an_overwrite(cloud: Cloud, change: Change) -> bool:
+    await fill(cloud, change)
     request_id = await cloud.store.new_request(object_name("z"))
     await request_once(cloud, request_id)
     await cloud.put("z", b"new")
-    assert await split(cloud)
+    assert await change(cloud)
     await request_once(cloud, request_id)
     return await read(cloud, "z") == b"new"
 
 
-async def request_repeated_after_a_reclaimed_deletion(cloud: Cloud) -> bool:
-    await fill(cloud)
+async def request_repeated_after_a_reclaimed_deletion(cloud: Cloud, change: Change) -> bool:
+    await fill(cloud, change)
     request_id = await cloud.store.new_request(object_name("z"))
     await request_once(cloud, request_id)
     await cloud.store.delete_object(object_name("z"))
     await reclaim_tombstones(cloud)
-    assert await split(cloud)
+    assert await change(cloud)
     await request_once(cloud, request_id)
     return await read(cloud, "z") is None
 
 
-async def new_request_after_a_parent_with_a_later_ring(cloud: Cloud) -> bool:
+async def new_request_after_a_parent_with_a_later_ring(cloud: Cloud, change: Change) -> bool:
     """The parent's partition moved in a later epoch than the child's, so its ballots are higher."""
-    await fill(cloud)
+    await fill(cloud, change)
 
     async def raise_floor(original: Callable[..., Any], copy: RangeCopy, *arguments: Any) -> Any:
         copy.floor = pack_ballot(0, 1, 1, CONFIG_MAX - 1)
         return await original(copy, *arguments)
 
     with inject({"floor": [Patch(RangeCopy, "run_pass", raise_floor)]}, ["floor"]):
-        assert await split(cloud)
+        assert await change(cloud)
     await cloud.put("z", b"new")
     await request_once(cloud, await cloud.store.new_request(object_name("z")))
     return await read(cloud, "z") == b"old"
 
 
-async def sweep_between_read_and_copy(cloud: Cloud) -> bool:
+async def sweep_between_read_and_copy(cloud: Cloud, change: Change) -> bool:
     """A record is superseded in the fenced parent, as repair may do to an unconfirmed one."""
-    await fill(cloud)
-    register = (await cloud.store._containers.read(A, C)).register(b"z", OBJECTS)
+    await fill(cloud, change)
 
     async def supersede_and_sweep() -> None:
+        register = (await cloud.store._containers.read(A, C)).register(b"z", OBJECTS)
         await cloud.store.registers.mutate(
-            register._replace(stage=1), lambda _: NewRecord(envelope.NIL)
+            register._replace(stage=register.stage + 1), lambda _: NewRecord(envelope.NIL)
         )
         for _ in range(3):
             assert not (await cloud.cluster.proxies[1].sweep()).problem
@@ -196,20 +214,20 @@ async def sweep_between_read_and_copy(cloud: Cloud) -> bool:
             await cloud.put("z", BODY)
             steps.enter_context(around(RangeCopy, "_write_child", before=supersede_and_sweep))
 
-        assert await split(cloud, before=write)
+        assert await change(cloud, before=write)
     listed = [row.name for row in (await cloud.store.list_objects(A, C, ListQuery())).rows]
     return "z" not in listed or await read(cloud, "z") == BODY
 
 
-async def cleanup_before_the_publication(cloud: Cloud) -> bool:
-    await fill(cloud)
-    await split(cloud, after=lambda: splits.clean_up(cloud.store_of(1)))
+async def cleanup_before_the_publication(cloud: Cloud, change: Change) -> bool:
+    await fill(cloud, change)
+    await change(cloud, after=lambda: splits.clean_up(cloud.store_of(1)))
     return await read(cloud, "z") == b"old"
 
 
-async def expiry_removed_after_the_copy(cloud: Cloud) -> bool:
+async def expiry_removed_after_the_copy(cloud: Cloud, change: Change) -> bool:
     """The child's outdated copy still expires, but the object and its blobs must stay."""
-    await fill(cloud)
+    await fill(cloud, change)
     expires_s = now_s(cloud) + 10
     await cloud.store.put_object(
         object_name("z"), pieces(BODY), lambda _: Draft("a/b", {}, expires_s)
@@ -222,23 +240,23 @@ async def expiry_removed_after_the_copy(cloud: Cloud) -> bool:
         for target in links.targets:
             await expirer.expire_device(links, cloud.store_of(1), target, now_s(cloud))
 
-    assert await split(cloud, before=keep_and_run_expirer)
+    assert await change(cloud, before=keep_and_run_expirer)
     await asyncio.sleep(20)
     return await read(cloud, "z") == BODY
 
 
-async def versioning_enabled_after_a_split(cloud: Cloud) -> bool:
-    await fill(cloud)
-    assert await split(cloud)
+async def versioning_enabled_after_a_split(cloud: Cloud, change: Change) -> bool:
+    await fill(cloud, change)
+    assert await change(cloud)
     await cloud.put("z", b"first", store=cloud.store_of(1))
     await cloud.store.update_container(A, C, {ATTRIBUTE: ENABLED})
     await cloud.put("z", b"second", store=cloud.store_of(1))
     return len((await cloud.store.list_versions(A, C, ListQuery(prefix="z"))).rows) == 2
 
 
-async def write_after_the_deletion_of_a_sharded_container(cloud: Cloud) -> bool:
-    await fill(cloud)
-    assert await split(cloud)
+async def write_after_the_deletion_of_a_sharded_container(cloud: Cloud, change: Change) -> bool:
+    await fill(cloud, change)
+    assert await change(cloud)
     for name in ("a", "b", "z"):
         await cloud.store_of(1).delete_object(object_name(name))
     await cloud.store.delete_container(A, C)
@@ -266,22 +284,27 @@ HISTORIES: list[tuple[str, History]] = [
 ]
 
 
+@pytest.mark.parametrize("change", [split, merge])
 @pytest.mark.parametrize(("mutant", "history"), HISTORIES)
-def test_history_is_correct_only_with_the_rule(mutant: str, history: History) -> None:
-    assert on_cloud(history)
-    assert not on_cloud(history, broken=frozenset({mutant}))
+def test_history_is_correct_only_with_the_rule(
+    mutant: str, history: History, change: Change
+) -> None:
+    scenario = partial(history, change=change)
+    assert on_cloud(scenario)
+    assert not on_cloud(scenario, broken=frozenset({mutant}))
 
 
-def test_expirer_removes_the_copies_of_a_dead_splitter() -> None:
+@pytest.mark.parametrize("change", [split, merge])
+def test_expirer_removes_the_copies_of_a_dead_splitter(change: Change) -> None:
     async def scenario(cloud: Cloud) -> None:
-        await fill(cloud)
+        await fill(cloud, change)
         fenced = asyncio.Event()
 
         async def stall() -> None:
             fenced.set()
             await asyncio.Event().wait()
 
-        cloud.as_proxy(0, lambda: split(cloud, after=stall))
+        cloud.as_proxy(0, lambda: change(cloud, after=stall))
         await fenced.wait()
         cloud.cluster.proxies[0].kill()
         survivor = cloud.store_of(1)
@@ -322,17 +345,18 @@ def test_expiring_copies_of_a_dead_splitter_do_not_block_the_expirer(
     on_cloud(scenario, nodes=3)
 
 
-def test_shard_stays_usable_if_the_disks_fill_during_the_final_copy() -> None:
+@pytest.mark.parametrize("change", [split, merge])
+def test_shard_stays_usable_if_the_disks_fill_during_the_final_copy(change: Change) -> None:
     async def scenario(cloud: Cloud) -> None:
         await cloud.store.update_container(A, C, {f"meta:k{n}": "v" * 200 for n in range(12)})
-        await fill(cloud)
+        await fill(cloud, change)
 
         async def fill_disks() -> None:
             await cloud.put("y", bytes(1500))
             for node in cloud.cluster.nodes:
                 cloud.fill(node.number, leave_bytes=40 * MIB - node.device().reserved_bytes)
 
-        assert not await split(cloud, before=fill_disks)
+        assert not await change(cloud, before=fill_disks)
         assert await read(cloud, "a") == b"old"
         await cloud.store.delete_object(object_name("a"))
 

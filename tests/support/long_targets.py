@@ -53,8 +53,8 @@ TARGETS = {
         workers=2,
     ),
     "sim-moves": Target(
-        "Storage simulation: bucket splits and policy changes",
-        "sim/test_seeds.py::test_moving_objects sim/test_seeds.py::test_splits",
+        "Storage simulation: shard splits and merges, and policy changes",
+        "sim/test_seeds.py::test_moving_objects sim/test_seeds.py::test_splits model/test_split.py",
         workers=2,
     ),
     "sim-features": Target(
@@ -77,6 +77,10 @@ TARGETS = {
         "Killed processes and failed disks under objects, images and volumes",
         """system/test_disk_faults.py system/test_image_kill.py system/test_kill.py
         system/test_volume_device.py system/test_volume_kill.py""",
+    ),
+    "shards": Target(
+        "A bucket through which 200,000 keys pass, and splits and merges under kills",
+        "system/test_shard_merge.py",
     ),
     "faults-cluster": Target(
         "Several nodes, ring changes, restarts and outages",
