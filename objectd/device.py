@@ -227,7 +227,7 @@ class Device(IndexedLog):
             raise Corrupt(BAD_ROW, "the index belongs to another log; it will be rebuilt")
         self._ranges.invalidate()
         self.listing_gaps.clear()
-        self.unlisted_counts.clear()
+        self.hidden_counts.clear()
         self._segments_dirty.clear()
         self._segment_live = {
             int.from_bytes(key[1:], "big"): rows.unpack_number(value)

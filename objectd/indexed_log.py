@@ -18,12 +18,12 @@ from objectd.change_counters import ChangeCounters
 from objectd.identity import DeviceIdentity
 from objectd.in_flight import track_in_flight
 from objectd.index import partition_digest, rows
+from objectd.index.hidden_counts import HiddenCounts
 from objectd.index.interface import Index
 from objectd.index.listing_gaps import ListingGaps
 from objectd.index.range_stats import RangeStats
 from objectd.index.rows import BlobRow, RegisterRow, StatsRow
 from objectd.index.tally_changes import TallyChanges
-from objectd.index.unlisted_counts import UnlistedCounts
 from objectd.log import record as records
 from objectd.log.hints import hint_path
 from objectd.log.record import LogPosition
@@ -52,7 +52,7 @@ class IndexedLog(ABC):
         self.tally_changes = TallyChanges(env.wall_us())
         self._ranges = RangeStats(index, self.tally_changes, self.partition_of)
         self.listing_gaps = ListingGaps()
-        self.unlisted_counts = UnlistedCounts(index)
+        self.hidden_counts = HiddenCounts(index)
         self._segment_live: dict[int, int] = {}
         self._segments_dirty: set[int] = set()
         self._uncommitted = 0
@@ -196,7 +196,7 @@ class IndexedLog(ABC):
         self, range_id: bytes, name: bytes, old: RegisterRow | None, new: RegisterRow | None
     ) -> None:
         """Update a range's statistics when one of its rows is replaced."""
-        self.unlisted_counts.update(range_id, name, old, new)
+        self.hidden_counts.update(range_id, name, old, new)
         if new is not None:
             self.listing_gaps.cut(range_id, name, new.flags)
         stats = self.stats(range_id)

@@ -24,7 +24,7 @@ class LoadCall(msgspec.Struct, array_like=True, frozen=True):
 class Load(msgspec.Struct, array_like=True, frozen=True):
     """The size of a range on one device, with the device's free space and sweep generation.
 
-    `rows` counts all records except tombstones, so it includes keys under a delete marker.
+    `rows` includes keys under a delete marker, and `tombstones` counts all other deleted names.
     `record_bytes` includes inline bodies but not blobs. `free_bytes` excludes the reserve.
     """
 

@@ -144,16 +144,16 @@ def _reply_load(device: Device, connection: ServerConnection, call: Frame) -> bo
     range_id = split_wire.decode_load_call(call.head).range_id
     stats = device.stats(range_id)
     not_live = stats.stored_count - stats.live_count
-    unlisted = device.unlisted_counts.step(range_id) if not_live else 0
-    if unlisted is None:
+    hidden = device.hidden_counts.step(range_id) if not_live else 0
+    if hidden is None:
         return False
     free_bytes = device.disk.free_bytes() + device.reserved_bytes - FULL_RESERVE_BYTES
     load = split_wire.Load(
-        stats.live_count + unlisted,
+        stats.live_count + hidden,
         stats.record_bytes,
         max(0, free_bytes),
         device.generation.number,
-        not_live - unlisted,
+        not_live - hidden,
     )
     connection.reply(call, wire.OK, wire.encode(load))
     return True

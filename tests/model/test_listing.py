@@ -15,11 +15,11 @@ from hypothesis import strategies as st
 from core.ballot import pack_ballot
 from objectd import wire
 from objectd.index import listing, rows
+from objectd.index.hidden_counts import HiddenCounts
 from objectd.index.listing import Pager, list_page
 from objectd.index.listing_gaps import ListingGaps
 from objectd.index.memory import MemoryIndex
 from objectd.index.rows import RegisterRow
-from objectd.index.unlisted_counts import UnlistedCounts
 from objectd.log.record import LogPosition
 from store.majority import Majority, simple_majority
 from store.ranges import ListedRow, _Merge
@@ -377,9 +377,9 @@ def test_gaps_hide_no_row(
             assert page == list_page(index, call)
 
 
-def test_unlisted_records_are_counted_while_they_change() -> None:
+def test_hidden_records_are_counted_while_they_change() -> None:
     rng, index = random.Random(1), MemoryIndex()
-    counts = UnlistedCounts(index)
+    counts = HiddenCounts(index)
     put(index, "template", 1, live=True)
     template = rows.unpack_register(index.get(rows.register_key(RANGE, b"template")))
     stored: dict[bytes, RegisterRow] = {}

@@ -11,7 +11,10 @@ import pytest
 
 from core.errors import NotFound, RingstackError
 from sim.injection import Patch, inject
-from store.record import ListQuery
+from store import envelope
+from store.pending_changes import ChangeList, PendingChange
+from store.record import OBJECTS, ListQuery
+from store.register_types import NewRecord
 from store.registers import Registers
 from store.split.splitter import Splitter
 from store.versions import ATTRIBUTE, ENABLED
@@ -164,6 +167,19 @@ HISTORIES: list[tuple[str, History]] = [
 def test_history_is_correct_only_with_the_rule(mutant: str, history: History) -> None:
     assert on_cloud(history)
     assert not on_cloud(history, broken=frozenset({mutant}))
+
+
+def test_merge_keeps_the_pending_change_of_a_deleted_name() -> None:
+    async def scenario(cloud: Cloud) -> None:
+        await fill(cloud, merge)
+        changes = ChangeList(1, (PendingChange(1, 1, 1, "consumer", "destination", b"deleted"),))
+        deletion = NewRecord(envelope.NIL, changes=changes)
+        await cloud.store.records.mutate(object_name("z"), lambda _: deletion)
+        assert await merge(cloud)
+        register = (await cloud.store._containers.read(A, C)).register(b"z", OBJECTS)
+        assert (await cloud.store.registers.read(register)).changes == changes
+
+    on_cloud(scenario)
 
 
 def test_container_is_deleted_during_a_merge() -> None:

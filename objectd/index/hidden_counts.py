@@ -1,4 +1,4 @@
-"""Counts of the records that are neither live nor tombstones, such as delete markers. Pure.
+"""Counts of hidden records, which are the keys whose newest version is a delete marker. Pure.
 
 Such records take as much room in a range as objects, but its statistics row does not count them.
 A range is therefore scanned when it is first measured, and writes then keep its count current.
@@ -23,7 +23,7 @@ class _Count:
     records: int = 0
 
 
-class UnlistedCounts:
+class HiddenCounts:
     """The counts of one device's measured ranges, in memory only."""
 
     def __init__(self, index: Index) -> None:
@@ -42,7 +42,7 @@ class UnlistedCounts:
                 if scanned == scan_rows:
                     count.cursor = key[len(base) :]
                     return None
-                count.records += _is_unlisted(rows.peek_flags(value))
+                count.records += _is_hidden(rows.peek_flags(value))
             count.cursor = _END
         return count.records
 
@@ -56,13 +56,13 @@ class UnlistedCounts:
         """Adjust a range's count when one of its rows is replaced."""
         count = self._counts.get(range_id)
         if count is not None and rows.name_key(name) < count.cursor:
-            count.records += new is not None and _is_unlisted(new.flags)
-            count.records -= old is not None and _is_unlisted(old.flags)
+            count.records += new is not None and _is_hidden(new.flags)
+            count.records -= old is not None and _is_hidden(old.flags)
 
     def clear(self) -> None:
         """Drop all counts, because the index has changed in another way than by writes."""
         self._counts.clear()
 
 
-def _is_unlisted(flags: int) -> bool:
-    return not flags & (wire.LIVE | wire.TOMBSTONE)
+def _is_hidden(flags: int) -> bool:
+    return bool(flags & wire.HIDDEN)
