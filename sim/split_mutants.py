@@ -11,6 +11,7 @@ from core.errors import NotFound
 from objectd import split_wire, wire
 from sim.injection import Patch, Patches, returning, skip
 from store import envelope, object_records, ranges, shards
+from store.changes.recorder import ChangeRecorder
 from store.cluster import Replicas
 from store.containers import Containers
 from store.majority import Majority
@@ -121,6 +122,12 @@ def _fence_first_shard(
     return original(containers, range_ids[:1], stage)
 
 
+def _with_first_shard(original: Original, *arguments: Any) -> Any:
+    *leading, handle = arguments
+    record = msgspec.structs.replace(handle.record, shards=handle.record.shards[:1])
+    return original(*leading, handle._replace(record=record))
+
+
 PATCHES: Patches = {
     "split-unfenced": [Patch(Splitter, "_copy_fenced", _final_pass_unfenced)],
     "split-no-final-copy": [Patch(Splitter, "_copy_fenced", _fence_without_copy)],
@@ -135,7 +142,12 @@ PATCHES: Patches = {
     "split-expires-copies": [
         Patch(object_records, "_shard_register", lambda _, _handle, reported: reported)
     ],
-    "shards-unfenced": [Patch(Containers, "_fence_all", _fence_first_shard)],
+    "shards-unfenced": [
+        Patch(Containers, "_fence_all", _fence_first_shard),
+        # These steps of a deletion also fence the shards that they read.
+        Patch(Containers, "_has_objects_behind_fence", _with_first_shard),
+        Patch(ChangeRecorder, "forward_all", _with_first_shard),
+    ],
     "merge-fences-one-parent": [Patch(Splitter, "_copy_fenced", _fence_first_parent)],
     "merge-not-adjacent": [Patch(shards, "position_of", _first_position)],
     "merge-one-floor": [Patch(shards, "_highest_floor", _first_floor)],
