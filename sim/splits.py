@@ -28,7 +28,7 @@ LIMITS = ShardLimits(rows=2, inline_bytes=2000, lease_s=3.0, settle_s=0.1)
 WAVES = 2
 NAMES = 5  # Per wave and client.
 PAUSE_S = 0.3
-CLEANUP_RATE = 0.1
+CLEANUP_RATE = 0.2
 
 
 async def grow(

@@ -14,8 +14,7 @@ from sim.chaos.workload import CONTAINER, TIMEOUT_S, Endpoints
 SHARD_ROWS = 8
 PAUSE_S = 0.05
 LIST_EVERY = 30  # Writes between two listings.
-WAVE_NAMES = 60  # The client adds this many names, and then deletes most of them.
-KEPT_NAMES = 3  # Per wave.
+WAVE_NAMES = 16  # The client adds this many names in one place, and deletes all but the first.
 NAMES_MAX = 10**6
 
 
@@ -32,7 +31,9 @@ class GrowthClient:
         self._random = random.Random(seed)
         self._acknowledged: set[str] = set()
         self._deleted: set[str] = set()
-        self._to_delete: list[str] = []
+        self._wave: list[str] = []
+        self._neighbor = 0  # The contended name after which the wave's names sort.
+        self._is_adding = True
         self.violations: list[str] = []
 
     async def run(self) -> None:
@@ -46,13 +47,7 @@ class GrowthClient:
                         await self._step(s3, number)
 
     async def _step(self, s3: S3Client, number: int) -> None:
-        if number % (2 * WAVE_NAMES) < WAVE_NAMES:
-            await self._add(s3, number)
-        elif self._to_delete:
-            name = self._to_delete.pop(self._random.randrange(len(self._to_delete)))
-            self._acknowledged.discard(name)
-            if (await s3.delete(CONTAINER, name)).status == 204:
-                self._deleted.add(name)
+        await (self._add(s3, number) if self._is_adding else self._delete(s3))
         if number % LIST_EVERY == 0:
             listed = [row.name for row in await s3.list(CONTAINER)]
             if listed != sorted(set(listed)):
@@ -64,11 +59,21 @@ class GrowthClient:
 
     async def _add(self, s3: S3Client, number: int) -> None:
         # Each name sorts before the earlier ones, so it lands in the contended name's shard.
-        name = f"name-{self._random.randrange(self._keys)}!{NAMES_MAX - number:07}"
+        name = f"name-{self._neighbor}!{NAMES_MAX - number:07}"
+        # A PUT without a response may take effect at any time, so its name is never checked.
         if (await s3.put(CONTAINER, name, b"")).status == 200:
             self._acknowledged.add(name)
-            if number % WAVE_NAMES >= KEPT_NAMES:
-                self._to_delete.append(name)
+            self._wave.append(name)
+            self._is_adding = len(self._wave) < WAVE_NAMES
+
+    async def _delete(self, s3: S3Client) -> None:
+        name = self._wave[-1]
+        self._acknowledged.discard(name)
+        if (await s3.delete(CONTAINER, name)).status == 204:
+            self._deleted.add(self._wave.pop())
+        if len(self._wave) == 1:
+            self._wave, self._is_adding = [], True
+            self._neighbor = self._random.randrange(self._keys)
 
 
 def count_changes(installation: Installation) -> dict[str, int]:

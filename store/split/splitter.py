@@ -47,6 +47,8 @@ CANDIDATES_PER_CHILD = 16
 CONCURRENCY = 16  # Ranges that are measured, copied or retired at a time.
 LIVE_PASSES_MAX = 4
 FINAL_NAMES = 500  # A pass that copies fewer names is followed by the final pass.
+# Most splits finish within a second, and a dead splitter blocks others until its lease ends.
+FIRST_LEASE_S = 10.0
 PAUSE_S = 5.0  # Clients wait at least this long for the final pass.
 PAUSE_S_MAX = 25.0  # Below the timeouts of common clients.
 
@@ -91,6 +93,8 @@ class Splitter:
         if not self._may_start(record, [parent]) or len(names.encode(record)) >= MAP_BYTES_MAX:
             return False
         copy = RangeCopy(self._cluster, (account, container), parent)
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
         # The devices' own count of the bytes is too low for a range from data format 2.
         live_names, parent_bytes = await copy.survey(record.stage)
         bounds = shards.choose_bounds(live_names, count)
@@ -98,7 +102,8 @@ class Splitter:
         if not bounds:
             return False
         children = await self._place_children(record, [parent], parent_bytes, len(bounds) + 1)
-        split = Split(parent, tuple(children), record.stage, self._deadline_s(), PAUSE_S)
+        deadline_s = self._deadline_s(FIRST_LEASE_S + 4 * (loop.time() - began_s))
+        split = Split(parent, tuple(children), record.stage, deadline_s, PAUSE_S)
         cleanup = Cleanup(account, container, record.incarnation, (parent, *children))
         return await self._replace(record, cleanup, split, bounds, [copy])
 
@@ -115,7 +120,7 @@ class Splitter:
             return False
         (child,) = await self._place_children(record, parents, parent_bytes, 1)
         stage = _merge_stage(record)
-        split = Split(parents[0], (child,), stage, self._deadline_s(), PAUSE_S)
+        split = Split(parents[0], (child,), stage, self._deadline_s(FIRST_LEASE_S), PAUSE_S)
         cleanup = Cleanup(account, container, record.incarnation, (*parents, child))
         copies = [
             RangeCopy(self._cluster, (account, container), parent, purges_below=record.stage + 1)
@@ -154,7 +159,7 @@ class Splitter:
         except Conflict:  # Another proxy was faster.
             return False
         try:
-            await self._write_cleanup(cleanup, split.deadline_s)
+            await self._write_cleanup(cleanup, self._deadline_s())
             await self._copy_and_publish(cleanup, split, bounds, copies)
         except RingstackError:
             with contextlib.suppress(RingstackError):  # The expirer retries the cleanup.
@@ -163,8 +168,9 @@ class Splitter:
         await self._clean_up(cleanup)
         return True
 
-    def _deadline_s(self) -> int:
-        return math.ceil(self._cluster.env.wall_us() / SECOND_US + self._limits.lease_s)
+    def _deadline_s(self, lease_s: float = math.inf) -> int:
+        lease_s = min(lease_s, self._limits.lease_s)
+        return math.ceil(self._cluster.env.wall_us() / SECOND_US + lease_s)
 
     async def _place_children(
         self, record: ContainerRecord, parents: Sequence[bytes], parent_bytes: int, count: int
@@ -201,12 +207,12 @@ class Splitter:
     ) -> None:
         children = Children(split.children, bounds, split.stage + 1)
         loop = asyncio.get_running_loop()
-        renewed_s = loop.time()
+        renewal_s = loop.time() + min(FIRST_LEASE_S, self._limits.lease_s) / 3
 
         async def keep_alive() -> None:
-            nonlocal renewed_s
-            if loop.time() - renewed_s > self._limits.lease_s / 3:
-                renewed_s = loop.time()
+            nonlocal renewal_s
+            if loop.time() > renewal_s:
+                renewal_s = loop.time() + self._limits.lease_s / 3
                 await self._renew(cleanup, split, PAUSE_S)
 
         for copy in copies:

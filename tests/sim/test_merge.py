@@ -182,6 +182,22 @@ def test_merge_keeps_the_pending_change_of_a_deleted_name() -> None:
     on_cloud(scenario)
 
 
+def test_dead_splitter_blocks_other_merges_only_briefly() -> None:
+    async def scenario(cloud: Cloud) -> None:
+        await fill(cloud, merge)
+        cloud.as_proxy(0, lambda: merge(cloud, before=asyncio.Event().wait))
+        await asyncio.sleep(2)
+        parents = await ranges_of(cloud)
+        cloud.cluster.proxies[0].kill()
+        survivor = cloud.store_of(1)
+        assert not await survivor.splitter.merge(A, C, parents)
+        await asyncio.sleep(10)
+        assert await survivor.splitter.merge(A, C, parents)
+        assert await cloud.get("z", store=survivor) == b"old"
+
+    on_cloud(scenario)
+
+
 def test_container_is_deleted_during_a_merge() -> None:
     async def scenario(cloud: Cloud) -> None:
         await fill(cloud, merge)
