@@ -127,7 +127,7 @@ def test_shards_that_a_lifecycle_rule_empties_are_merged(tmp_path: Path) -> None
 
 
 def test_histories_are_linearizable_while_shards_split_and_merge_under_kills() -> None:
-    options = ["--seconds", "120", "--clients", "4", "--nemesis", "kill,split", "--json"]
+    options = ["--seconds", "90", "--clients", "8", "--nemesis", "kill,split", "--json"]
     result = subprocess.run(
         [BIN / "ringstack", "check", "linear", *options],
         capture_output=True,
