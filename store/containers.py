@@ -59,7 +59,7 @@ from store.register_types import NewRecord, Register, StoredRecord
 from store.registers import Registers
 from store.round import Replies, Round
 from store.shard_listing import object_page
-from store.versions import ATTRIBUTE
+from store.versions import ATTRIBUTE, ENABLED
 
 SCAN_PAGE = 1000  # Containers per page when a whole account is scanned.
 STALE_TRIES = 8
@@ -537,11 +537,13 @@ def _with_attributes(old: ContainerRecord, change: AttributeChange, now_us: int)
     """
     attributes = names.merge_attributes(old.attributes, change)
     is_same = all(attributes.get(key) == old.attributes.get(key) for key in FENCED_ATTRIBUTES)
+    enables = attributes.get(ATTRIBUTE) == ENABLED != old.attributes.get(ATTRIBUTE)
     return msgspec.structs.replace(
         old,
         modified_us=max(now_us, old.modified_us),
         attributes=attributes,
         stage=old.stage if is_same else old.stage + 1,
+        versioned_stage=old.stage + 1 if enables else old.versioned_stage,
     )
 
 

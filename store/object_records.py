@@ -63,6 +63,7 @@ from store.record import (
 from store.register_types import Decide, MutationResult, NewRecord, Register, StoredRecord
 from store.registers import Registers
 from store.resumable import ResumableWrites
+from store.settled_read import read_settled
 from store.shard_listing import OnPassed
 from store.shards import TINY_BYTES
 from store.split.merge_monitor import MergeMonitor
@@ -115,10 +116,13 @@ class ObjectRecords:
 
         async def use(handle: ContainerHandle) -> StoredObject:
             register = register_of(handle, where)
+            read = partial(self._registers.read, register)
+            if (stage := handle.record.versioned_stage) and where.space == OBJECTS:
+                read = partial(read_settled, self._registers, register, stage)
             if version_id is None:
-                return self._current_version(where, await self._registers.read(register))
+                return self._current_version(where, await read())
             choose = partial(self._object_version, where, version_id, versioning_of(handle, where))
-            return await self._pages.select(where, partial(self._registers.read, register), choose)
+            return await self._pages.select(where, read, choose)
 
         missed = ""
         while True:

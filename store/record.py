@@ -285,6 +285,7 @@ class ContainerRecord(msgspec.Struct, array_like=True, frozen=True):
     `incarnation` (16 bytes) is new for every creation, so a re-created container shares nothing
     with the deleted one. `stage` is the lowest stage at which its ranges accept requests.
     `shards` is empty until the first split. Read it and `split` through `store.shards`.
+    `versioned_stage` is the stage at which versioning was last enabled, or 0.
     """
 
     modified_us: int
@@ -295,6 +296,7 @@ class ContainerRecord(msgspec.Struct, array_like=True, frozen=True):
     stage: int = 0
     shards: tuple[Shard, ...] = ()
     split: Split | None = None
+    versioned_stage: int = 0
 
 
 class AccountRecord(msgspec.Struct, array_like=True, frozen=True):

@@ -15,6 +15,7 @@ from functools import cached_property
 from itertools import islice
 from typing import TypeVar
 
+from core.ballot import clock_of
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from objectd import wire
 from store import container_pins, pending_changes
@@ -104,7 +105,7 @@ class ChangeRecorder:
         attributes = handle.record.attributes
         container = where.account, where.container, handle.record.incarnation
         is_atomic = self._cluster.is_format_active(pending_changes.SHARED_FORMAT)
-        changes = ChangeList()
+        changes, floor = ChangeList(), handle.register(where.name.encode(), OBJECTS).floor
 
         def decide_with_changes(current: StoredRecord) -> NewRecord | None:
             nonlocal changes
@@ -119,8 +120,10 @@ class ChangeRecorder:
             if new is None or not selections:
                 return new
             now_us = self._env.wall_us()
+            # A merge replaces tombstones, and with them the last sequence, by a floor.
+            earlier = current.changes or ChangeList(clock_of(floor) if floor else 0)
             changes = pending_changes.with_changes(
-                current.changes, container, selections, now_us=now_us, writer=self._process
+                earlier, container, selections, now_us=now_us, writer=self._process
             )
             return new._replace(changes=changes) if is_atomic else new
 

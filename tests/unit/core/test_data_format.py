@@ -68,7 +68,7 @@ FINGERPRINTS = {
     3: "f9a29e50aa1bd1f0",
     4: "dd3f948c865c1c97",
     5: "dd3f948c865c1c97",
-    6: "918eff0a818239e8",
+    6: "63a815f74cea00c7",
 }
 
 
