@@ -109,6 +109,8 @@ EXAMPLE_ARGUMENTS = {
     "token-key": "rotate",
     "token-key list": "",
     "token-key rotate": "--keep 4",
+    "queue": "repair PROJECT_ID",
+    "queue repair": "PROJECT_ID --accept-loss",
     "meter": "config",
     "meter config": "",
     "meter test-email": "ops@example.org",

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from core.errors import Unavailable
 from core.installation import Installation
+from core.observability.damage import DAMAGE
 from core.observability.metric_catalog import METER_RECENT_POINTS, Sample
 from core.observability.metrics import Metrics
 from core.real import RealEnv
@@ -76,7 +77,8 @@ class LazyPointStore:
 
     def samples(self) -> list[Sample]:
         """Return the daemon's samples for the metrics endpoint."""
-        return [METER_RECENT_POINTS.sample(self._points.recent_points if self._points else 0)]
+        recent_points = self._points.recent_points if self._points else 0
+        return [METER_RECENT_POINTS.sample(recent_points), *DAMAGE.samples()]
 
 
 async def serve(data: Path) -> None:

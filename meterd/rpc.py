@@ -14,6 +14,7 @@ from core.env import Env
 from core.errors import RingstackError, Unavailable
 from core.fair_lock import REQUESTER, FairLock
 from core.limits import FRAME_BYTES_MAX
+from core.observability.damage import DAMAGE, TELEMETRY
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, ServerConnection
 from core.rpc.wire_error import failure_of
@@ -86,7 +87,8 @@ class RpcServer:
         ticket = (connection, argument.ticket if isinstance(argument, wire.Request) else 0)
         try:
             async with asyncio.timeout(CALL_TIMEOUT_S) as self._deadlines[ticket]:
-                reply = msgspec.msgpack.encode(await operation(argument))
+                with DAMAGE.watch(TELEMETRY):
+                    reply = msgspec.msgpack.encode(await operation(argument))
         except RingstackError as error:
             self._reply_error(connection, call, error)
         except TimeoutError:

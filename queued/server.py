@@ -11,8 +11,10 @@ from core.observability.audit import AUDIT
 from core.observability.request_scope import ACTOR, LONG_POLL, PARENT, RequestScope
 from core.rpc import queue_wire as wire
 from core.rpc.queue_client import NotSent, internal_call, reply_of
+from core.rpc.queue_logs import LOGS_PATH
 from proxy.audit import OPERATION
 from queued.peers import Peers
+from queued.repair import RepairApi
 from queued.service import SERVE_LOCALLY, OwnedElsewhere, QueueService
 from queued.usage import USAGE_PATH, UsageApi
 
@@ -34,7 +36,10 @@ class QueueServer:
 
     def __init__(self, service: QueueService, apis: Mapping[str, Api], peers: Peers) -> None:
         self._apis = apis
-        self._usage = UsageApi(service)
+        self._by_prefix: dict[str, Api] = {
+            USAGE_PATH: UsageApi(service),
+            LOGS_PATH: RepairApi(service),
+        }
         self._peers = peers
         self._env, self._throttle = service.env, service.throttle
         self.forwarded = 0
@@ -63,6 +68,12 @@ class QueueServer:
         """Post to the internal API on the node that owns the addressed project."""
         return reply_of(*await self.handle(*internal_call("POST", path, body)))
 
+    def _api_of(self, head: wire.CallHead) -> Api:
+        for prefix, api in self._by_prefix.items() if head.api == wire.INTERNAL else ():
+            if head.path.startswith(prefix):
+                return api
+        return self._apis[head.api]
+
     async def _serve(
         self, head: wire.CallHead, body: bytes, *, is_local: bool
     ) -> tuple[wire.ReplyHead, bytes]:
@@ -70,8 +81,7 @@ class QueueServer:
         request.scheme, request.peer, request.tls_version = head.scheme, head.peer, head.tls_version
         context = request.context
         context.update({"id": head.request_id, "prefix": head.prefix, SERVE_LOCALLY: is_local})
-        is_usage = head.api == wire.INTERNAL and head.path.startswith(USAGE_PATH)
-        api = self._usage if is_usage else self._apis[head.api]
+        api = self._api_of(head)
         context[PARENT], status = head.parent_id, 0
         try:
             with RequestScope(context, head.peer):

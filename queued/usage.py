@@ -14,6 +14,7 @@ import msgspec
 
 from core.errors import RingstackError
 from core.http.message import Request, Response
+from core.observability import damage
 from core.observability import metric_catalog as catalog
 from queued.engine import queues
 from queued.engine.message_index import MessageIndex
@@ -112,6 +113,10 @@ def samples(service: QueueService) -> Iterator[catalog.Sample]:
         count = sum(getattr(index.counts, state) for index, _ in indexes)
         yield catalog.QUEUE_MESSAGES.sample(count, state)
     yield catalog.QUEUE_BYTES.sample(sum(log.state.message_bytes for log in logs))
+    for log in logs:
+        if log.damage or log.unreadable_in_use():
+            kind = damage.QUEUE_LOG if log.damage else damage.QUEUE_MESSAGES
+            yield catalog.DAMAGED_DATA.sample(1, kind, log.project_id)
     ages_s = (_oldest_age_s(index, log.now_ms()) for index, log in indexes)
     yield catalog.QUEUE_OLDEST_AGE.sample(max(ages_s, default=0))
 

@@ -151,9 +151,18 @@ class SharedLog(Generic[EntryT]):
                 if entry is not None and name == entry_name(replica.last + 1):
                     replica.apply(entry)
             if replica.last == last:
-                raise Corrupt("LostEntry", f"{entry_name(last + 1)} is missing from the log")
+                await self._apply_unlisted(entry_name(last + 1))
             if len(names) < LIST_PAGE_SIZE and replica.last >= entry_number(names[-1]):
                 return  # Another listing could chase a busy writer forever.
+
+    async def _apply_unlisted(self, name: str) -> None:
+        """Apply the next entry, which a listing of later entries lacks, or else its substitute."""
+        replica, last = self._replica, self._replica.last
+        entry = await self._load(name)
+        await self.refresh()
+        if replica.last == last:
+            missing = Corrupt("LostEntry", f"{name} is missing from the log")
+            replica.apply(replica.replace_damaged(missing) if entry is None else entry)
 
     async def append(self, number: int, body: bytes) -> AppendResult:
         """Try to store the entry that follows the replica's last one, without applying it.

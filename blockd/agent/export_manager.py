@@ -39,6 +39,7 @@ from blockd.nbd.export import Export, derive_secret
 from blockd.nbd.server import NbdServer
 from core.checksummed_json import with_sum
 from core.errors import Conflict, Corrupt, NotFound, RingstackError, Unavailable
+from core.observability.damage import DAMAGE, VOLUME
 from core.real import write_durably
 from volume.contract import Disk, Overtaken, Volumes
 
@@ -249,9 +250,9 @@ class ExportManager:
         disk_key = disk_key_of(call)
         shared = self._disks.get(disk_key)
         if shared is None:
-            shared = self._disks[disk_key] = _SharedDisk(
-                await self._open_disk(call, may_reattach=may_reattach)
-            )
+            with DAMAGE.watch(VOLUME, call.volume_id):
+                disk = await self._open_disk(call, may_reattach=may_reattach)
+            shared = self._disks[disk_key] = _SharedDisk(disk)
         shared.export_names.add(call.name)
         try:
             return await self._add_export(call, shared.disk)

@@ -16,6 +16,7 @@ from blockd.agent.rpc import RpcServer
 from blockd.nbd import sockets
 from blockd.nbd.server import NbdServer, Tls, tls_settings
 from core.installation import Installation, bind_address, reachable_host
+from core.observability.damage import DAMAGE
 from core.observability.metric_catalog import BLOCK_EXPORTS
 from core.observability.metrics import Metrics
 from core.real import RealEnv, make_directory, write_durably
@@ -63,7 +64,7 @@ async def serve(data: Path) -> None:
     await rpc_server.frames.listen(installation.block_socket)
     await cluster.wait_up(CONNECT_TIMEOUT_S)
     metrics_port = await daemon.serve_metrics(
-        Metrics(lambda: [BLOCK_EXPORTS.sample(len(server.names))])
+        Metrics(lambda: [BLOCK_EXPORTS.sample(len(server.names)), *DAMAGE.samples()])
     )
     daemon.report_ready({"nbd": manager.port, "metrics": metrics_port})
     tasks = [asyncio.create_task(manager.restore()), asyncio.create_task(manager.watch())]

@@ -23,6 +23,7 @@ from blockd.nbd.export import Export
 from blockd.nbd.negotiation import ALLOCATION, CHANGED_SINCE, NegotiatedOptions
 from blockd.nbd.wire import Command, Error, Flag, ReplyEncoder, Request, StatusRun
 from core.errors import Corrupt, Full, Refused, RingstackError
+from core.observability.damage import DAMAGE, VOLUME
 from core.runtime.malloc_tuning import uninitialized_buffer
 from volume.contract import Extent, Fenced, WriteAcceptance
 
@@ -338,6 +339,8 @@ class Transmission(asyncio.BufferedProtocol):
             else:
                 reply_parts = [self._replies.error(request, *error)]
         except RingstackError as failure:
+            if isinstance(failure, Corrupt):
+                DAMAGE.report(VOLUME, self._export.volume_id)
             reply_parts = [self._replies.error(request, nbd_error_for(failure), failure.message)]
         except MemoryError:
             reply_parts = [self._replies.error(request, Error.ENOMEM)]

@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from apid.operate.backup_checks import check_backups
+from apid.operate.damage_checks import check_damage
 from apid.operate.event_checks import check_events
 from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, check_cloud, is_serving
 from apid.operate.processes import AGENT_SUPERVISOR, processes
@@ -78,6 +79,7 @@ def check_installation(installation: Installation) -> Iterator[Finding]:
     yield from asyncio.run(
         check_cloud(env, installation, rows, lambda: fetch_network_agents(env, installation))
     )
+    yield from asyncio.run(check_damage(env, installation, rows))
     config = installation.config()
     yield from asyncio.run(check_events(env, installation))
     if config.database and config.cluster_listen is not None:

@@ -172,6 +172,13 @@ DEVICE_DAMAGED = _devices.gauge(
 DEVICE_DAMAGE_FOUND = _devices.counter(
     "device_damage_found_total", "Corrupt records that reads and the scrub have found.", "device"
 )
+DAMAGED_DATA = _devices.gauge(
+    "damaged_data",
+    "1 for data that no replica can supply: `queue_log` or `queue_messages` of a project, a "
+    "`volume`, `telemetry` or `telemetry_points`.",
+    "kind",
+    "id",
+)
 SCRUB_PROGRESS = _devices.gauge(
     "device_scrub_progress_ratio",
     "Share of the device's log that the current scrub round has verified.",

@@ -214,6 +214,21 @@ tests:
         exp_samples:
           - {labels: '{job="ringstack",device="d0"}', value: 1}
 
+  - name: RingstackDataUnreadable
+    interval: 1m
+    input_series:
+      - series: ringstack_damaged_data{job="ringstack",node="a",kind="queue_log",id="p"}
+        values: _x3 1x10
+    alert_rule_test:
+      - {alertname: RingstackDataUnreadable, eval_time: 2m, exp_alerts: []}
+    promql_expr_test:
+      - expr: |
+          sum without (alertname, alertstate, severity)
+            (ALERTS{alertname="RingstackDataUnreadable", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{job="ringstack",kind="queue_log",id="p"}', value: 1}
+
   - name: RingstackErrorRateHigh
     interval: 1m
     input_series:

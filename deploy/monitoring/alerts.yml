@@ -132,6 +132,18 @@ groups:
             Run `ringstack scrub`, and check the disk's SMART data. Replace the disk if corruption
             recurs.
 
+      - alert: RingstackDataUnreadable
+        expr: max by (job, kind, id) (ringstack_damaged_data) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: >-
+            Clients cannot use {{ $labels.kind }} {{ $labels.id }}, because all replicas are damaged.
+          remedy: >-
+            Bring back every device that is down. Then run `ringstack doctor`, which names the
+            repair.
+
       - alert: RingstackErrorRateHigh
         expr: |
           sum by (job, node, api) (rate(ringstack_request_seconds_count{status="5xx"}[5m]))

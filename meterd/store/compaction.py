@@ -13,7 +13,8 @@ from collections.abc import AsyncIterator, Iterable, Iterator
 from functools import partial
 
 from core.env import Env
-from core.errors import RingstackError
+from core.errors import Corrupt, RingstackError
+from core.observability.damage import DAMAGE, TELEMETRY
 from meterd.store.block import BlockWriter
 from meterd.store.head import Head
 from meterd.store.journal import CONTAINER, Journal
@@ -87,6 +88,8 @@ class Compactor:
                     cleaned_at_s = loop.time()
                     await self.clean_up()
             except RingstackError as error:
+                if isinstance(error, Corrupt):
+                    DAMAGE.report(TELEMETRY)
                 log.warning("compaction of points failed and will be retried: %s", error.message)
                 await asyncio.sleep(POLL_INTERVAL_S)
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from core.env import Env
 from core.errors import Corrupt, RingstackError, copy_error
+from core.observability.damage import DAMAGE, TELEMETRY_POINTS
 from meterd.store import entry as entries
 from meterd.store import manifest as manifests
 from meterd.store.entry import Entry, MetricPoints
@@ -82,6 +83,7 @@ class _Replica:
     def replace_damaged(self, error: Corrupt) -> Entry:
         """Treat a damaged entry as empty, so that it does not block the log forever."""
         log.error("points were lost because a log entry is damaged: %s", error.message)
+        DAMAGE.report(TELEMETRY_POINTS)
         return NO_ENTRY
 
     def apply(self, entry: Entry) -> None:

@@ -195,6 +195,7 @@ class Project:
         if current is not None and current.entry != message.entry:
             return await self._payload(current)  # Compaction has moved the payload.
         if current is not None:
+            self.log.unreadable.add(message.entry)
             log.error("entry %d of project %s is lost with its messages", message.entry, self.id)
         return None
 

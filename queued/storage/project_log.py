@@ -63,6 +63,8 @@ class ProjectLog:
     Attributes:
         covered: The number of the last entry that the newest known checkpoint covers.
         applied: The totals of all entries that this process has applied.
+        damage: The reason why the last catch-up found the log damaged, or an empty string.
+        unreadable: The entries whose payloads were damaged or missing at their last read.
     """
 
     def __init__(self, backend: Backend, project_id: str) -> None:
@@ -72,6 +74,8 @@ class ProjectLog:
         self.state = ProjectState(backend.env.random_bytes(SECRET_BYTES))
         self.covered = 0
         self.applied = LogPosition()
+        self.damage = ""
+        self.unreadable: set[int] = set()
         self.codec = codec.Codec(backend.env, backend.masters, project_id)
         self.shared: SharedLog[Entry] = SharedLog(backend.objects, project_id, self)
         self._anchor = 0, 0.0  # A project time in ms, and the monotonic time at which it held.
@@ -96,7 +100,20 @@ class ProjectLog:
 
     async def catch_up(self) -> None:
         """Apply every entry that any process committed before this call."""
-        await self.shared.catch_up()
+        try:
+            await self.shared.catch_up()
+        except Corrupt as error:
+            self.damage = error.message
+            raise
+        self.damage = ""
+
+    def unreadable_in_use(self) -> set[int]:
+        """Return the entries in `unreadable` to which messages still refer, and forget the rest."""
+        indexes = self.state.indexes.values()
+        self.unreadable = {
+            n for n in self.unreadable if any(n in i.bytes_by_entry for i in indexes)
+        }
+        return set(self.unreadable)
 
     def begin(self) -> Transaction:
         """Start a transaction. If it has changes, the caller must commit it or roll it back."""
@@ -154,8 +171,15 @@ class ProjectLog:
             self.backend.cache.put(self.project_id, number, read.result())
 
     async def _read_payloads(self, number: int) -> Payloads:
-        body = await self.shared.read(entry_name(number))
-        return {} if body is None else self.codec.decode_entry(number, body).payloads
+        try:
+            if (body := await self.shared.read(entry_name(number))) is None:
+                return {}
+            payloads = self.codec.decode_entry(number, body).payloads
+        except Corrupt:
+            self.unreadable.add(number)
+            raise
+        self.unreadable.discard(number)
+        return payloads
 
     def _count(self, number: int, entry: Entry) -> None:
         self.backend.cache.put(self.project_id, number, entry.payloads)

@@ -13,9 +13,16 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError, ReadTimeoutError
 
+from cli.cluster.rebalance import query_cluster
+from core.installation import Installation
+from core.rpc.queue_wire import ACCOUNT
+from store.cluster import Cluster
+from store.cluster_store import ClusterStore
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
 from tests.system.test_nodes import wait_until
 from tests.system.test_optional_services import Admin
+from volume.objects import StoreObjects
+from volume.shared_log import entry_name
 
 pytestmark = pytest.mark.long
 TIMEOUT_S = 30
@@ -101,3 +108,32 @@ def test_quotas_are_enforced_and_deleted_with_their_project(cloud: RunningCloud)
     admin.call(path, {"quotas": {"queues": 7}}, "PUT")
     admin.call(f"/identity/v3/projects/{doomed}", method="DELETE")
     wait_until(lambda: admin.call(path)["quotas"]["queues"]["limit"] != 7, TIMEOUT_S)
+
+
+def test_doctor_reports_a_damaged_log_until_it_is_repaired(cloud: RunningCloud) -> None:
+    assert "queues" not in cloud.command("doctor", check=False)
+    assert not is_started(cloud)
+    sqs = sqs_client(cloud, retries={"total_max_attempts": 1})
+    url = sqs.create_queue(QueueName="jobs")["QueueUrl"]
+    for body in ("kept", "lost"):
+        sqs.send_message(QueueUrl=url, MessageBody=body)
+
+    async def damage_last_entry(cluster: Cluster) -> str:
+        objects = StoreObjects(ClusterStore(cluster), ACCOUNT)
+        (project_id,) = await objects.volumes("", 2)
+        piece = await objects.find(project_id, entry_name(3))
+        await objects.swap(project_id, piece.name, b"damaged", piece.tag)
+        return project_id
+
+    project_id = query_cluster(Installation(cloud.data), damage_last_entry)
+    cloud.down()
+    cloud.up()
+    assert f"BAD  queues of project {project_id}: all of" in cloud.command("doctor", check=False)
+    assert f'kind="queue_log",id="{project_id}"}} 1' in cloud.command("metrics", "show")
+    assert "Nothing was changed" in cloud.command("queue", "repair", project_id, check=False)
+    with pytest.raises(ClientError):
+        sqs.receive_message(QueueUrl=url)
+    assert "1 log entry" in cloud.command("queue", "repair", project_id, "--accept-loss")
+    assert "queues: all projects are served" in cloud.command("doctor", check=False)
+    received = sqs.receive_message(QueueUrl=url, MaxNumberOfMessages=10)["Messages"]
+    assert [message["Body"] for message in received] == ["kept"]

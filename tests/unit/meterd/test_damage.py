@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from typing import Any
 
 import pytest
 import xxhash
 
+from apid.operate.damage_checks import damage_findings
 from core.errors import Corrupt, Unavailable
+from core.observability.damage import DAMAGE, REPORT_LIFETIME_S
+from core.observability.metrics import Metrics
 from meterd.contract import Incoming
 from meterd.store.entry import CHECKSUM
 from meterd.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
+from tests.support import virtual_time
 from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
 
@@ -86,3 +91,32 @@ def test_entry_from_a_newer_release_blocks_reads_and_sealing() -> None:
         assert (await RingPoints(env, store).read([A]))[A].timestamps.tolist() == TIMES
 
     asyncio.run(work())
+
+
+@pytest.mark.parametrize("lost", ["manifest", "log/000000000001"])
+def test_doctor_reports_a_damaged_manifest_and_a_missing_entry(
+    lost: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(DAMAGE, "_reported_s", {})
+
+    async def work(world: Any) -> None:
+        env = world.env()
+        store = await store_with_points(env, sealed=False)
+        await RingPoints(env, store).write({A: Incoming([9], [1.0], 100)})
+        name, entry = next(item for item in store._objects.items() if item[0].name == lost)
+        if lost == "manifest":
+            store._objects[name] = entry._replace(body=entry.body[::-1])
+        else:
+            await store.delete_object(name)
+        points = RingPoints(env, store)
+        compaction = asyncio.create_task(points.compactor.run())
+        await asyncio.sleep(1)
+        compaction.cancel()
+        (finding,) = damage_findings(Metrics(DAMAGE.samples).exposition().text())
+        assert (finding.name, finding.good) == ("telemetry", lost != "manifest")
+        if finding.good:
+            assert (await points.read([A]))[A].timestamps.tolist() == [9]
+        await asyncio.sleep(REPORT_LIFETIME_S)
+        assert DAMAGE.samples() == []
+
+    virtual_time.run(work)
