@@ -20,7 +20,7 @@ ATTRIBUTES_MAX = 10
 NAME_CHARS_MAX = 256
 NUMBER_DIGITS_MAX = 38
 ALLOWED_CHARACTERS = "#x9 | #xA | #xD | #x20 to #xD7FF | #xE000 to #xFFFD | #x10000 to #x10FFFF"
-_NAME = re.compile(r"[\w-]+(\.[\w-]+)*", re.ASCII)
+_NAME = re.compile(r"[\w-]+(\.[\w-]+)*")  # SQS also accepts letters outside ASCII.
 _DATA_TYPE = re.compile(r"(String|Number|Binary)(\..+)?")
 _NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]{1,4})?")
 _TOKEN = re.compile(r"[!-~]{1,128}")
@@ -56,7 +56,7 @@ def parse_attributes(raw: Mapping[str, Any]) -> dict[str, Attribute]:
 def attributes_size(attributes: Mapping[str, Attribute]) -> int:
     """Return the bytes that attributes add to the size of a message."""
     return sum(
-        len(name) + len(attribute.data_type.encode()) + len(attribute.value)
+        len(name.encode()) + len(attribute.data_type.encode()) + len(attribute.value)
         for name, attribute in attributes.items()
     )
 
@@ -76,7 +76,7 @@ def _with_length(data: bytes) -> bytes:
 
 
 def _checked_name(name: str) -> str:
-    if len(name) > NAME_CHARS_MAX:
+    if len(name.encode(errors="replace")) > NAME_CHARS_MAX:
         raise invalid_value(
             f"Message (user) attribute name must not exceed {NAME_CHARS_MAX} bytes."
         )

@@ -41,10 +41,9 @@ class MessageIndex:
         self._invisible = SortedList()  # Of (visible_ms, sequence).
         self._expiring = SortedList()  # Of (expires_ms, sequence).
         # The sequences at which a receive may start: every visible message of a standard queue, or
-        # the first message of every FIFO group that has no message in flight.
+        # the first message of every FIFO group, if that message is visible.
         self._available = SortedList()
         self._group_members = SortedList()  # Of (group, sequence).
-        self._in_flight_by_group: Counter[str] = Counter()
         self._available_by_group: dict[str, int] = {}
 
     def __len__(self) -> int:
@@ -129,7 +128,8 @@ class MessageIndex:
     def receivable(self) -> Iterator[Message]:
         """Yield the messages that one receive may return, in order.
 
-        A FIFO queue yields as many messages of one group as possible before the next group.
+        A FIFO queue yields as many messages of one group as possible before the next group. It
+        stops at a message of the group that is delayed or in flight.
         """
         for sequence in self._available:
             first = self.by_sequence[sequence]
@@ -171,23 +171,18 @@ class MessageIndex:
             self._available.remove(message.sequence)
 
     def _count_in_flight(self, invisible: Message, change: int) -> None:
-        if not invisible.hold:
-            return  # The message is delayed.
-        self._in_flight += change
-        if self.fifo:
-            self._in_flight_by_group[invisible.group] += change
-            if not self._in_flight_by_group[invisible.group]:
-                del self._in_flight_by_group[invisible.group]
+        if invisible.hold:  # Otherwise the message is delayed.
+            self._in_flight += change
 
-    def _is_group_blocked(self, group: str) -> bool:
-        return group in self._in_flight_by_group
+    def _next_of_group(self, group: str) -> int | None:
+        """Return the sequence of a group's first message, unless it is delayed or in flight."""
+        first_group, first = next(self._group_members.irange((group, 0)), (None, 0))
+        is_visible = first_group == group and self.by_sequence[first].visible_ms <= self._now_ms
+        return first if is_visible else None
 
     def _update_group(self, group: str) -> None:
         if group in self._available_by_group:
             self._available.remove(self._available_by_group.pop(group))
-        if self._is_group_blocked(group):
-            return
-        first_group, first = next(self._group_members.irange((group, 0)), (None, 0))
-        if first_group == group and self.by_sequence[first].visible_ms <= self._now_ms:
-            self._available_by_group[group] = first
-            self._available.add(first)
+        if (sequence := self._next_of_group(group)) is not None:
+            self._available_by_group[group] = sequence
+            self._available.add(sequence)

@@ -65,19 +65,32 @@ def message_id(transaction: Transaction, message: Message) -> str:
     return identifiers.public_id(transaction.state.secret, message.origin or message.sequence)
 
 
-def deduplicate(transaction: Transaction, key: str, sequence: int) -> int:
+def deduplicate(transaction: Transaction, key: str, sequence: int, since: int = 0) -> int:
     """Return the sequence that has used `key` within five minutes, or record and return `sequence`.
+
+    A use by a sequence up to `since` does not count.
 
     Raises:
         OverQuota: The project has more recent deduplication IDs than its quota of messages.
     """
     table = transaction.state.deduplications
     original = table.get(key)
-    if original is not None and original.expires_ms > transaction.now_ms:
+    if original and original.expires_ms > transaction.now_ms and original.sequence > since:
         return original.sequence
     _check_room(transaction, table)
     transaction.put(table, key, Deduplication(sequence, transaction.now_ms + DEDUPLICATION_MS))
     return sequence
+
+
+def forget_deduplication_ids(transaction: Transaction, queue: Queue) -> None:
+    """Let a queue accept its recent deduplication IDs again. One record invalidates all of them."""
+    purge = Deduplication(transaction.next_number(), transaction.now_ms + DEDUPLICATION_MS)
+    transaction.put(transaction.state.deduplications, _deduplication_scope(queue), purge)
+
+
+def _deduplication_scope(queue: Queue) -> str:
+    # The creation time separates a queue from a deleted queue of the same name.
+    return f"{queue.name} {queue.created_ms}"
 
 
 def _check_room(transaction: Transaction, table: Sized) -> None:
@@ -97,10 +110,11 @@ def send(transaction: Transaction, queue: Queue, outgoing: Outgoing) -> Sent:
     state, now_ms, payload = transaction.state, transaction.now_ms, outgoing.payload
     sequence = transaction.next_number()
     if outgoing.deduplication_id:
-        scope = outgoing.group if queue.deduplicates_by_group else ""
-        # The creation time separates a queue from a deleted queue of the same name.
-        key = f"{queue.name} {queue.created_ms} {scope} {outgoing.deduplication_id}"
-        if (original := deduplicate(transaction, key, sequence)) != sequence:
+        scope = _deduplication_scope(queue)
+        group = outgoing.group if queue.deduplicates_by_group else ""
+        key, purge = f"{scope} {group} {outgoing.deduplication_id}", state.deduplications.get(scope)
+        original = deduplicate(transaction, key, sequence, purge.sequence if purge else 0)
+        if original != sequence:
             return Sent(original, identifiers.public_id(state.secret, original), is_duplicate=True)
     transaction.check_quota("messages", state.message_count)
     transaction.check_quota("message_bytes", state.message_bytes, len(payload.data))
@@ -122,6 +136,23 @@ def send(transaction: Transaction, queue: Queue, outgoing: Outgoing) -> Sent:
     transaction.index(queue.name)
     transaction.put_message(message)
     return Sent(sequence, message_id(transaction, message))
+
+
+def apply_delay(transaction: Transaction, name: str, after: int) -> int | None:
+    """Apply a FIFO queue's delay to the messages that it has not delivered yet, as SQS does.
+
+    One call handles up to REMOVALS_MAX messages after the sequence `after`. It returns the value of
+    `after` for the next call, or None at the end.
+    """
+    if (queue := transaction.state.queues.get(name)) is None:
+        return None
+    batch = list(islice(transaction.index(name).in_order(after), REMOVALS_MAX))
+    for message in batch:
+        visible_ms = message.sent_ms + queue.delay_s * 1000
+        has_effect = max(visible_ms, message.visible_ms) > transaction.now_ms
+        if has_effect and visible_ms != message.visible_ms and not message.receive_count:
+            transaction.put_message(replace(message, visible_ms=visible_ms))
+    return batch[-1].sequence if len(batch) == REMOVALS_MAX else None
 
 
 def receive(
@@ -209,7 +240,7 @@ def dead_letter_queue_of(transaction: Transaction, queue: Queue) -> Queue | None
 def move_to_dead_letters(transaction: Transaction, message: Message, target: Queue) -> None:
     """Move a message to a dead-letter queue, where it keeps its ID and its receive count.
 
-    Its retention period restarts only in a FIFO queue, as in SQS.
+    As in SQS, a FIFO queue restarts the retention period, and uses the ID for deduplication.
     """
     now_ms, start_ms = transaction.now_ms, transaction.start_ms
     moved = replace(
@@ -221,6 +252,7 @@ def move_to_dead_letters(transaction: Transaction, message: Message, target: Que
     if target.fifo:
         origin = message.origin or message.sequence
         moved = replace(moved, sequence=transaction.next_number(), origin=origin, sent_ms=start_ms)
+        moved = replace(moved, deduplication_id=message_id(transaction, message))
     transaction.remove_message(message)
     transaction.index(target.name)
     transaction.put_message(moved)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from core.errors import Conflict, NotFound
+from queued.engine import messages
 from queued.engine.records import HIDDEN_PREFIX, Queue
 from queued.engine.transaction import Transaction
 
@@ -64,7 +65,9 @@ def update(transaction: Transaction, queue: Queue) -> Queue:
 
 
 def purge(transaction: Transaction, queue: Queue) -> None:
-    """Delete all messages of a queue, including those in flight."""
+    """Delete all messages of a queue, including those in flight, and its deduplication IDs."""
+    if queue.fifo:
+        messages.forget_deduplication_ids(transaction, queue)
     if transaction.index(queue.name):
         transaction.reset_messages(queue.name)
     transaction.remove_prefix(transaction.state.claims, f"{queue.name}/")

@@ -20,6 +20,7 @@ from queued.sns.errors import invalid, parse_json
 
 BATCH_ENTRIES_MAX = 10
 ATTRIBUTES_MAX = 100
+NUMBER_ARRAY = "Number.Array"
 _SUBJECT = re.compile(r"[^\x00-\x1f\x7f-\x9f]{1,100}")
 _BATCH_ID = re.compile(r"[A-Za-z0-9_-]{1,80}")
 
@@ -120,11 +121,28 @@ def _attributes(raw: Mapping[str, Any]) -> dict[str, Attribute]:
         raise _invalid_value(f"A message can have at most {ATTRIBUTES_MAX} attributes.")
     attributes: dict[str, Attribute] = {}
     for name, value in raw.items():
+        if not name.isascii():  # Only SQS accepts other letters.
+            raise _invalid_value(f"The message attribute name '{name[:256]}' is not ASCII.")
+        is_numbers = isinstance(value, dict) and value.get("DataType") == NUMBER_ARRAY
         try:
-            attributes |= parse_attributes({name: value})
+            attributes |= parse_attributes(
+                {name: value | {"DataType": "String.Array"} if is_numbers else value}
+            )
         except QueryFault as fault:
             raise _invalid_value(fault.message) from None
+        if is_numbers:
+            attributes[name] = _number_array(name, attributes[name].value)
     return attributes
+
+
+def _number_array(name: str, value: bytes) -> Attribute:
+    try:
+        msgspec.json.decode(value, type=list[float])
+    except msgspec.DecodeError:
+        raise _invalid_value(
+            f"The message attribute '{name}' is not an array of numbers."
+        ) from None
+    return Attribute(NUMBER_ARRAY, value)
 
 
 def _invalid_value(message: str) -> QueryFault:

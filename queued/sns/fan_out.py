@@ -210,7 +210,8 @@ class FanOut:
                 type=NOTIFICATION,
                 message=key[1],
                 subject=draft.subject,
-                attributes=draft.attributes,
+                # With `MessageStructure=json`, the attributes only serve the filter policies.
+                attributes={} if draft.by_protocol else draft.attributes,
                 group=draft.group,
                 signature_version=version or "1",
             )

@@ -1,7 +1,8 @@
 """Subscription filter policies, on message attributes or on a JSON body. Pure.
 
 The language and its limits are those of the Amazon SNS Developer Guide, "Applying a subscription
-filter policy" and "Filter policy constraints".
+filter policy" and "Filter policy constraints". As in SNS, the key `a.b` is the same as the key `b`
+in the object `a`, both in a policy and in a message.
 """
 
 from __future__ import annotations
@@ -27,6 +28,8 @@ STEPS_MAX = 2_000_000  # Per request, over all messages and subscriptions.
 CHARS_PER_STEP = 128
 
 Test = Callable[[Any], bool]
+# The objects that may hold the members of one level, each with the prefix of their keys there.
+Scope = list[tuple[dict[str, Any], str]]
 _COMPARISONS = {
     "=": operator.eq,
     "<": operator.lt,
@@ -80,7 +83,9 @@ def parse(text: str, *, on_body: bool) -> Pattern:
         raise _invalid(f"Filter policy can not have more than {KEYS_MAX} keys")
     if _combinations(pattern, 1) > COMBINATIONS_MAX:
         raise _invalid("Filter policy is too complex")
-    return pattern
+    nested = Pattern({}, {}, [])
+    _add_nested(nested, pattern, 0)
+    return nested
 
 
 def matches(pattern: Pattern, document: Any, budget: Budget) -> bool:
@@ -88,14 +93,16 @@ def matches(pattern: Pattern, document: Any, budget: Budget) -> bool:
 
     An empty document matches no policy, not even `"exists": false`.
     """
-    return isinstance(document, dict) and bool(document) and _matches(pattern, document, budget)
+    if not isinstance(document, dict) or not document:
+        return False
+    return _matches(pattern, [(document, "")], budget)
 
 
 def attribute_values(attributes: Mapping[str, Attribute]) -> dict[str, Any]:
     """Return the message attributes that a policy can test. Binary attributes are left out."""
     values: dict[str, Any] = {}
     for name, attribute in attributes.items():
-        if attribute.data_type == "String.Array":
+        if attribute.data_type in {"String.Array", "Number.Array"}:
             values[name] = parse_json(attribute.value)
         elif attribute.data_type.startswith("Number"):
             values[name] = float(attribute.value)
@@ -104,17 +111,27 @@ def attribute_values(attributes: Mapping[str, Attribute]) -> dict[str, Any]:
     return values
 
 
-def _matches(pattern: Pattern, document: dict[str, Any], budget: Budget) -> bool:
-    budget.spend(1 + len(pattern.conditions) + len(pattern.children))
+def _matches(pattern: Pattern, scope: Scope, budget: Budget) -> bool:
+    budget.spend(1)
     for key, condition in pattern.conditions.items():
-        if not _satisfies(condition, document.get(key, []), budget):
+        if not _satisfies(condition, _members(scope, key, budget), budget):
             return False
     for key, child in pattern.children.items():
-        objects = [item for item in _items(document.get(key), budget) if isinstance(item, dict)]
-        if not any(_matches(child, item, budget) for item in objects or [{}]):
+        values = _members(scope, key, budget)
+        shared = [(holder, f"{prefix}{key}.") for holder, prefix in scope]
+        shared += [(value, "") for value in values if isinstance(value, dict)]
+        # The conditions on an array of objects must all hold in one element.
+        arrays = [value for value in values if isinstance(value, list)]
+        elements = [item for item in _items(arrays, budget) if isinstance(item, dict)]
+        if not any(_matches(child, [*shared, (item, "")], budget) for item in elements or [{}]):
             return False
     alternatives = pattern.alternatives
-    return not alternatives or any(_matches(option, document, budget) for option in alternatives)
+    return not alternatives or any(_matches(option, scope, budget) for option in alternatives)
+
+
+def _members(scope: Scope, key: str, budget: Budget) -> list[Any]:
+    budget.spend(sum(1 + (len(prefix) + len(key)) // CHARS_PER_STEP for _, prefix in scope))
+    return [holder[prefix + key] for holder, prefix in scope if prefix + key in holder]
 
 
 def _satisfies(condition: Condition, value: Any, budget: Budget) -> bool:
@@ -163,6 +180,24 @@ def _pattern(document: dict[str, Any], depth: int, *, on_body: bool) -> Pattern:
     return pattern
 
 
+def _add_nested(target: Pattern, pattern: Pattern, depth: int) -> None:
+    """Add a pattern to `target`, with a level for each part of a dotted key, up to DEPTH_MAX."""
+    for key, value in (*pattern.conditions.items(), *pattern.children.items()):
+        *path, name = key.split(".", max(DEPTH_MAX - depth, 0))
+        parent = target
+        for part in path:
+            parent = parent.children.setdefault(part, Pattern({}, {}, []))
+        if isinstance(value, Condition):
+            parent.conditions[name] = value
+        else:
+            child = parent.children.setdefault(name, Pattern({}, {}, []))
+            _add_nested(child, value, depth + len(path) + 1)
+    if pattern.alternatives:
+        target.alternatives[:] = [Pattern({}, {}, []) for _ in pattern.alternatives]
+        for nested, option in zip(target.alternatives, pattern.alternatives, strict=True):
+            _add_nested(nested, option, depth + 1)
+
+
 def _is_disjunction(value: Any) -> bool:
     return (
         isinstance(value, list)
@@ -202,7 +237,7 @@ def _test(rule: Any) -> Test | None:
     if name == "exists":
         if not isinstance(operand, bool):
             raise _invalid("exists match pattern must be either true or false.")
-        return (lambda _: True) if operand else None
+        return (lambda value: value not in {None, ""}) if operand else None
     if name in _TEXT_OPERATORS:
         return _text_test(name, operand)
     parsers = {"anything-but": _anything_but, "numeric": _numeric, "cidr": _cidr}

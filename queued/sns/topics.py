@@ -83,7 +83,7 @@ def create(transaction: Transaction, call: Call, policy: Mapping[str, str]) -> R
         _store(transaction, replace(topic, tags=tags))
     elif any(setting(topic, key) != setting(existing, key) for key in requested):
         raise invalid("Attributes Reason: Topic already exists with different attributes")
-    elif tags and tags != existing.tags:
+    elif not tags.items() <= existing.tags.items():
         raise invalid("Tags Reason: Topic already exists with different tags")
     return {"TopicArn": str(call.arn)}
 

@@ -83,7 +83,7 @@ def apply_changes(
     stored = dict(queue.attributes)
     fields: dict[str, Any] = {}
     for name, value in changes.items():
-        if name in _FIFO_ONLY and not queue.fifo and value != "false":
+        if name in _FIFO_ONLY and not queue.fifo:
             raise _unknown(name)
         if name in _NUMBERS:
             fields[_NUMBERS[name][0]] = int(value)

@@ -106,7 +106,7 @@ def _parse_send(call: Call, parameters: Parameters) -> _Send:
             "InvalidMessageContents",
             f"Invalid characters found. Valid unicode characters are {ALLOWED_CHARACTERS}",
         )
-    body, trace_header = text.encode(), b""
+    body, trace_header = text.encode(), (call.request.header("x-amzn-trace-id") or "").encode()
     digests = {"MD5OfMessageBody": _md5(body)}
     if attributes := message_attributes.parse_attributes(parameters.mapping("MessageAttributes")):
         digests["MD5OfMessageAttributes"] = attributes_md5(attributes)
@@ -114,9 +114,10 @@ def _parse_send(call: Call, parameters: Parameters) -> _Send:
         system = message_attributes.parse_attributes(raw_system)
         if system.keys() != {TRACE_HEADER} or system[TRACE_HEADER].data_type != "String":
             raise invalid_value(f"The only message system attribute is the String {TRACE_HEADER}.")
-        if len(trace_header := system[TRACE_HEADER].value) > TRACE_HEADER_BYTES_MAX:
-            raise invalid_value(f"{TRACE_HEADER} must not exceed {TRACE_HEADER_BYTES_MAX} bytes.")
+        trace_header = system[TRACE_HEADER].value
         digests["MD5OfMessageSystemAttributes"] = attributes_md5(system)
+    if len(trace_header) > TRACE_HEADER_BYTES_MAX:
+        raise invalid_value(f"{TRACE_HEADER} must not exceed {TRACE_HEADER_BYTES_MAX} bytes.")
     route = call.request.header(subscriptions.ROUTE_HEADER)
     payload = Payload(
         text,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -16,7 +17,7 @@ from proxy.access.policy import POLICY_BYTES_MAX
 from queued.aws.authorization import POLICY, PRINCIPAL_IDS
 from queued.aws.protocol import invalid_value
 from queued.aws.tags import merge_tags
-from queued.engine import queues
+from queued.engine import messages, queues
 from queued.engine.records import Queue
 from queued.engine.transaction import Transaction
 from queued.sqs import attributes
@@ -158,13 +159,18 @@ async def set_queue_attributes(call: Call) -> None:
     if not (changes := await _parse_changes(call, target, "SetQueueAttributes")):
         raise missing("Attribute.Name")
 
-    def update(transaction: Transaction) -> None:
+    def update(transaction: Transaction) -> Queue:
         queue = target.open(transaction, "SetQueueAttributes")
-        queues.update(
+        return queues.update(
             transaction, attributes.apply_changes(transaction, target.arn, queue, changes)
         )
 
-    await target.project.run(update)
+    updated = await target.project.run(update)
+    after = 0 if updated.fifo and "DelaySeconds" in changes else None
+    while after is not None:
+        after = await target.project.run(
+            partial(messages.apply_delay, name=updated.name, after=after)
+        )
 
 
 async def list_queue_tags(call: Call) -> Result:

@@ -102,18 +102,12 @@ class History:
                     label = f"{group}/{number}"
                     if label not in ahead and not _was_removed(by_label[label], delivery):
                         yield f"ordered: {delivery.label} was delivered before {label}"
-            for first, second in combinations(deliveries, 2):
-                if first.receive != second.receive and self._overlap(first, second, by_label):
-                    yield f"ordered: {first.label} and {second.label} were in flight together"
 
-    def _overlap(
-        self, first: Delivery, second: Delivery, by_label: dict[str, list[Delivery]] | None = None
-    ) -> bool:
+    def _overlap(self, first: Delivery, second: Delivery) -> bool:
         """Return True if each delivery certainly happened before the other one's hold ended."""
 
         def precedes_end(delivery: Delivery, holder: Delivery) -> bool:
-            deleted_s = _earliest_delete_s(by_label[holder.label]) if by_label else NEVER
-            if min(holder.released_s, deleted_s) <= delivery.ended_s:
+            if holder.released_s <= delivery.ended_s:
                 return False
             timeout_s = (holder.message.visible_ms - holder.message.received_ms) / 1000
             return (

@@ -44,6 +44,12 @@ def _omit_receives(original: Callable[..., Entry], transaction: Transaction) -> 
     return entry
 
 
+def _any_visible(_original: object, index: MessageIndex, group: str) -> int | None:
+    now_ms = index._now_ms
+    members = (message for message in index.in_order() if message.group == group)
+    return next((message.sequence for message in members if message.visible_ms <= now_ms), None)
+
+
 MUTANTS = {
     "append-below-checkpoint": Mutant("durable", Patch(SharedLog, "append", _ignore_checkpoint)),
     "ignore-lost-append": Mutant("durable", Patch(SharedLog, "_is_another_entry", skip)),
@@ -52,15 +58,13 @@ MUTANTS = {
     ),
     "unlogged-delete": Mutant("deleted", Patch(Transaction, "entry", _omit_removals)),
     "unlogged-receive": Mutant("exclusive", Patch(Transaction, "entry", _omit_receives)),
-    "unblocked-group": Mutant(
-        "ordered", Patch(MessageIndex, "_is_group_blocked", returning(False))
-    ),
+    "unblocked-group": Mutant("ordered", Patch(MessageIndex, "_next_of_group", _any_visible)),
     "newest-first": Mutant(
         "ordered",
         Patch(MessageIndex, "receivable", lambda original, index: reversed([*original(index)])),
     ),
     "no-deduplication": Mutant(
-        "once", Patch(messages, "deduplicate", lambda _original, _transaction, _key, new: new)
+        "once", Patch(messages, "deduplicate", lambda _original, _t, _key, new, _since: new)
     ),
 }
 PATCHES: Patches = {name: [mutant.patch] for name, mutant in MUTANTS.items()}

@@ -67,11 +67,14 @@ async def _text(context: ResourceContext, value: Any) -> str:
 async def _api_attributes(context: ResourceContext, defaults: Mapping[str, str]) -> dict[str, str]:
     """Return the properties that are attributes in the API, with the defaults of dropped ones."""
     values, dropped = context.properties, context.data.get("dropped_attributes", ())
-    return {
+    attributes = {
         name: default if values[name] is None else await _text(context, values[name])
         for name, default in defaults.items()
         if values[name] is not None or name in dropped
     }
+    if not values.get("FifoQueue", True) and attributes.get("ContentBasedDeduplication") == "false":
+        del attributes["ContentBasedDeduplication"]  # A standard queue rejects any value.
+    return attributes
 
 
 def _record_dropped_attributes(context: ResourceContext) -> None:

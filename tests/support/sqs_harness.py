@@ -104,13 +104,15 @@ class SqsClient:
 
     def __init__(self, site: SqsSite, credentials: Credentials) -> None:
         self.site, self.credentials = site, credentials
+        self.headers: dict[str, str] = {}  # Added to every request.
 
     async def __call__(self, action: str, **parameters: Any) -> dict[str, Any]:
         protocol = self.site.protocol
         operation = service_model(protocol).operation_model(action)
         serializer = serialize.create_serializer(protocol, include_validation=False)
         parts = serializer.serialize_to_request(parameters, operation)
-        outgoing = awsrequest.AWSRequest("POST", f"http://{HOST}/", parts["headers"], parts["body"])
+        sent_headers = parts["headers"] | self.headers
+        outgoing = awsrequest.AWSRequest("POST", f"http://{HOST}/", sent_headers, parts["body"])
         request = self.site.sign(outgoing, auth.SigV4Auth(self.credentials, "sqs", REGION))
         response = await self.site.api.handle(request, outgoing.body)
         headers = awsrequest.HeadersDict(response.headers)

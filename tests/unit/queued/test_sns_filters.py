@@ -35,8 +35,8 @@ def matches(policy, document) -> bool:
         ([{"numeric": [">", 0, "<=", 150]}], [0.5, 150], [0, 151, "5", True]),
         ([{"numeric": ["=", 301.5]}], [3.015e2], [301]),
         ([{"cidr": "10.0.0.0/24"}], ["10.0.0.255"], ["10.0.1.0", "::1", "x", 167772161]),
-        ([{"exists": True}], ["", None], [ABSENT, {"nested": 1}]),
-        ([{"exists": False}, "a"], [ABSENT, "a"], ["b"]),
+        ([{"exists": True}], ["a", 0, False], ["", None, [], ABSENT, {"nested": 1}]),
+        ([{"exists": False}, "a"], [ABSENT, "a"], ["b", None]),
     ],
 )
 def test_operators(rules, accepted, rejected):
@@ -54,6 +54,33 @@ def test_nested_keys_and_alternatives():
     assert not matches(policy, {"d": 3})
     assert matches({"a": {"b": [{"exists": False}]}}, {"x": 1})
     assert not any(matches({"a": [{"exists": False}]}, document) for document in ({}, None, [1]))
+
+
+def spellings(value):
+    return [
+        {"a.b.c": value},
+        {"a": {"b.c": value}},
+        {"a.b": {"c": value}},
+        {"a": {"b": {"c": value}}},
+    ]
+
+
+@pytest.mark.parametrize("spelling", range(4))
+def test_a_dotted_key_names_a_nested_member(spelling):
+    for document in spellings("x"):
+        for rules, expected in [(["x"], True), (["y"], False), ([{"exists": False}], False)]:
+            policy = spellings(rules)[spelling]
+            assert matches(policy, document) == expected
+            assert matches({"$or": [{"z": [1]}, policy]}, document) == expected
+
+
+def test_dotted_keys_combine_with_objects_and_arrays():
+    policy = {"a.b": [1], "a": {"c": [2]}}
+    assert matches(policy, {"a": {"b": 1}, "a.c": 2})
+    assert matches(policy, {"a": [{"b": 0}, {"b": 1}], "a.c": 2})
+    assert not matches(policy, {"a": [{"b": 1}, {"c": 2}]})
+    long_key = "a." * 50_000
+    assert matches({long_key: [1]}, {long_key: 1})
 
 
 @pytest.mark.parametrize(
