@@ -87,7 +87,10 @@ def substitute(resolver: Resolver, raw: Any, location: str) -> Any:
     """
     variables: Any = {}
     if isinstance(raw, list) and len(raw) == 2:
-        raw, variables = raw[0], resolver.value(raw[1], location)
+        raw, declared = raw
+        variables = resolver.value(declared, location)
+        if isinstance(declared, dict) and resolver.function(declared, location) is None:
+            variables = dict.fromkeys(declared, "") | variables  # `AWS::NoValue` is empty.
     if not isinstance(raw, str) or not isinstance(variables, dict):
         raise TemplateFault("expected a string, or a string and a map of variables", location)
     pieces, position = [], 0
@@ -103,7 +106,7 @@ def substitute(resolver: Resolver, raw: Any, location: str) -> Any:
             value = (get_att if "." in name else ref)(resolver, name, location)
         if has_unknown(value):
             return UNKNOWN
-        pieces.append("" if value is OMITTED else text_of(value, location))
+        pieces.append(text_of(value, location))
         resolver.charge(len(pieces[-1]), location)
     return "".join([*pieces, raw[position:]])
 
@@ -172,6 +175,9 @@ def find_in_map(resolver: Resolver, raw: Any, location: str) -> Any:
         return UNKNOWN
     entry = resolver.scope.mapping(str(name))
     for key in keys:
+        if isinstance(entry, dict) and str(key) not in entry:  # YAML reads `80:` as a number.
+            resolver.charge(len(entry), location)
+            entry = {str(other): value for other, value in entry.items()}
         if not isinstance(entry, dict) or str(key) not in entry:
             key_path = "::".join(map(str, (name, *keys)))
             raise TemplateFault(f"Unable to get mapping for {key_path[:200]}", location)

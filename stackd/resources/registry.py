@@ -184,7 +184,7 @@ def resolve_resource(
         if referenced := resolved.nested_references.get(name):
             validated[nested.REFERENCED_MEMBERS] = sorted(referenced)
         if definition.metadata or definition.deletion_policy != "Delete":
-            metadata = resolved.value(definition.metadata, f"{location}.metadata")
+            metadata = resolved.value(definition.metadata, f"{location}.metadata", {})
             validated[nested.FACADE] = {
                 "metadata": metadata,
                 "deletion_policy": definition.deletion_policy,
@@ -193,7 +193,7 @@ def resolve_resource(
         if not isinstance(resource_type, nested.ResourceGroup):
             text = f"update_policy is not supported for {target}"
             raise TemplateFault(text, location, kind="NotSupported")
-        policy = resolved.value(definition.update_policy, f"{location}.update_policy")
+        policy = resolved.value(definition.update_policy, f"{location}.update_policy", {})
         validated[nested.UPDATE_POLICY] = update_policy.validate_update_policy(
             policy, f"{location}.update_policy"
         )
@@ -209,11 +209,11 @@ def _resolved_properties(template: ResolvedTemplate, name: str) -> dict[str, Any
     resolved, location = {}, f"resources.{name}.properties"
     raw_properties = template.resources[name].properties
     if template.is_function(raw_properties):
-        all_properties = template.value(raw_properties, location)
+        all_properties = template.value(raw_properties, location, {})
         return None if all_properties is UNKNOWN else section(all_properties, location)
     for key, raw in raw_properties.items():
         try:
-            resolved[key] = template.value(raw, f"{location}.{key}")
+            resolved[key] = template.value(raw, f"{location}.{key}", OMITTED)
         except TemplateFault as error:
             if error.code != "UserParameterMissing":
                 raise

@@ -345,16 +345,17 @@ class ResolvedTemplate:
         self.evaluate = evaluate
         self._resolver = Resolver(self, template_version(self.version))
 
-    def value(self, raw: Any, path: str) -> Any:
+    def value(self, raw: Any, path: str, default: Any = None) -> Any:
         """Resolve all functions in `raw`.
 
-        Values that depend on resources that do not exist yet become UNKNOWN.
+        Values that depend on resources that do not exist yet become UNKNOWN. If `if` or
+        `AWS::NoValue` omits the whole value, the result is `default`.
 
         Raises:
             TemplateFault: A function call is invalid.
         """
         try:
-            return self._resolver.value(raw, path)
+            return self._resolver.value_or(default, raw, path)
         except RecursionError:
             raise TemplateFault(TOO_DEEP, path) from None
 
@@ -535,7 +536,8 @@ class ResolvedTemplate:
                 )
             if export in exports:
                 raise TemplateFault(f"Duplicate Export names : {export}", name)
-            exports[export] = self.value(output.value, f"outputs.{name}")
+            if (value := self.value(output.value, f"outputs.{name}", OMITTED)) is not OMITTED:
+                exports[export] = value
         return exports
 
     def output(self, name: str) -> Any:
@@ -552,8 +554,7 @@ class ResolvedTemplate:
         if not self._is_enabled(output):
             return None
         try:
-            value = self.value(output.value, f"outputs.{name}")
+            return self.value(output.value, f"outputs.{name}")
         except TemplateFault as error:
             self.failures[name] = self.without_hidden(error.message)
             return None
-        return None if value is OMITTED else value

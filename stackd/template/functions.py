@@ -288,7 +288,7 @@ def make_url(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `make_url`: build a URL, percent-encoding each component."""
     names = ("scheme", "username", "password", "host", "port", "path", "query", "fragment")
     components = [
-        resolver.value(argument, location) for argument in arguments(raw, location, optional=names)
+        resolver.value_or(None, part, location) for part in arguments(raw, location, optional=names)
     ]
     if has_unknown(components):
         return UNKNOWN
@@ -353,7 +353,7 @@ def yaql(resolver: Resolver, raw: Any, location: str) -> Any:
     """Evaluate `yaql`: apply an expression to its data."""
     expression, raw_data = arguments(raw, location, "expression", optional=("data",))
     text = resolver.value(expression, location)
-    data = resolver.value(raw_data, location) if "data" in raw else {}
+    data = resolver.value_or({}, raw_data, location) if "data" in raw else {}
     if text is UNKNOWN:
         return UNKNOWN
     if not isinstance(text, str):

@@ -136,6 +136,11 @@ class Resolver:
             return [item for item in resolved_list if item is not OMITTED]
         return raw
 
+    def value_or(self, default: Any, raw: Any, location: str) -> Any:
+        """Resolve `raw` like `value`, but return `default` if a function omits the whole value."""
+        resolved = self.value(raw, location)
+        return default if resolved is OMITTED else resolved
+
     def function(self, raw: Mapping[str, Any], location: str) -> Function | None:
         """Return the function that `raw` calls, or None if it is plain data.
 
@@ -208,7 +213,7 @@ class Resolver:
 
 
 class Omitted:
-    """Placeholder for a value that `if` omits from the enclosing list or map."""
+    """Placeholder for a value that `if` or `AWS::NoValue` omits from the enclosing list or map."""
 
 
 OMITTED = Omitted()
@@ -216,7 +221,7 @@ OMITTED = Omitted()
 
 def as_text(value: Any, location: str) -> str:
     """Convert a value to a string, or raise TemplateFault if that is impossible."""
-    if value is None:
+    if value is None or value is OMITTED:
         return ""
     if isinstance(value, str):
         return value

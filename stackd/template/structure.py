@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from stackd.cloudformation.functions import NO_VALUE
 from stackd.template import graph
 from stackd.template.environment import Environment
 from stackd.template.hot import Template
@@ -35,7 +36,8 @@ class Structure:
         resources, version = self.template.resources, self.template.version
         all_parameters = (
             pseudo_parameters_in(version, dict.fromkeys(pseudo_parameters, ""), "").keys()
-            | self.template.parameters
+            | self.template.parameters.keys()
+            | {NO_VALUE}
         )
         self.parameter_names = frozenset(all_parameters - resources.keys())
         type_names = {

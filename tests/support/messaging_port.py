@@ -70,6 +70,10 @@ class MessagingPort:
         request.context["prefix"] = prefix
         return await self._apis[api].handle(request, body)
 
+    def queue(self, project_id: str, name: str) -> Any:
+        """Return the stored record of a queue, or None."""
+        return self._service.project(project_id).log.state.queues.get(name)
+
     def subscriptions(self, project_id: str) -> list[Any]:
         """Return the stored subscriptions of a project."""
         return list(self._service.project(project_id).log.state.subscriptions.values())
