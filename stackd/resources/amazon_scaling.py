@@ -34,7 +34,8 @@ from stackd.resources.target_groups import ARNS, MEMBER_TYPE
 from stackd.resources.update_policy import ROLLING
 from stackd.template.definition import MEMBERS
 from stackd.template.environment import Environment
-from stackd.template.hot import section
+from stackd.template.hot import load_document, section
+from stackd.template.languages import parse_template
 from stackd.template.resolver import has_unknown
 from stackd.template.value_checks import as_integer, check_required
 
@@ -43,6 +44,8 @@ INSTANCE, SCALED_RESOURCE = "AWS::EC2::Instance", "OS::Heat::ScaledResource"
 LAUNCH_ONLY = frozenset({"LaunchConfigurationName", "LaunchTemplate", "SubnetIds"})
 LAUNCH_TEMPLATE = Property("map", parts=amazon_launch.SPECIFICATION, change=IN_PLACE)
 GROUP_TAG = "metering.server_group"  # Alarms select the members of a group by this tag.
+# In the nested stack of a group, this evaluates to the group's `Ref`.
+GROUP_REFERENCE = {"get_param": "OS::stack_id"}
 ADJUSTMENTS = {
     "ChangeInCapacity": "change_in_capacity",
     "ExactCapacity": "exact_capacity",
@@ -260,15 +263,29 @@ class BaseInstanceGroup(AutoScalingGroup):
         configuration = await find_stack_resource(
             context, properties["LaunchConfigurationName"], LAUNCH_CONFIGURATION
         )
-        launch = {**configuration["properties"], "Tags": properties["Tags"]}
+        declared = _parameters_of(context, member_type)
+        launch = dict(configuration["properties"])
+        # Earlier releases passed no empty tags, so a member template may lack the parameter.
+        if properties["Tags"] or "Tags" in declared:
+            launch["Tags"] = self.mapped_member_tags(properties["Tags"])
         if subnets := properties.get("SubnetIds"):
             launch["SubnetId"] = subnets[0]  # Heat also uses only the first subnet.
         member = {
             "type": member_type,
-            "properties": {name: value for name, value in launch.items() if value},
+            "properties": {
+                name: value
+                for name, value in launch.items()
+                if value or (value is not None and name in declared)
+            },
             "metadata": configuration["metadata"],
         }
         return {MEMBER_DEFINITION: member}
+
+    def mapped_member_tags(self, tags: list[Any]) -> list[Any]:
+        """Return the tags that Heat passes to a member, given those of the group."""
+        if any(key.startswith("metering.") for key in tags_of({"Tags": tags})):
+            return tags
+        return [*tags, {"Key": "metering.groupname", "Value": GROUP_REFERENCE}]
 
     async def prepare_create(self, context: ResourceContext) -> None:
         """Resolve the member definition, then validate the nested stack."""
@@ -300,14 +317,25 @@ class BaseInstanceGroup(AutoScalingGroup):
         return {**group_attributes, "InstanceList": ",".join(addresses)}
 
 
-def _mapped_member_type(context: ResourceContext) -> str | None:
-    """Return the member type if the resource registry overrides it, otherwise None."""
+def _member_environment(context: ResourceContext) -> Environment:
     environment = stacks.load_definition(context.stack["definition"]).environment
-    nested = Environment(
+    return Environment(
         resource_registry=environment.for_nested_stack(
             context.row["name"], context.row["resolved_type"]
         )
     )
+
+
+def _parameters_of(context: ResourceContext, member_type: str) -> Collection[str]:
+    """Return the parameter names of the template to which the registry maps a member type."""
+    target = _member_environment(context).type_of("0", member_type)
+    text = context.stack["definition"]["files"].get(target)
+    return () if text is None else parse_template(load_document(text)).parameters
+
+
+def _mapped_member_type(context: ResourceContext) -> str | None:
+    """Return the member type if the resource registry overrides it, otherwise None."""
+    nested = _member_environment(context)
     for name in (SCALED_RESOURCE, INSTANCE):
         if nested.type_of("0", name) not in {name, INSTANCE}:
             return name
@@ -338,6 +366,10 @@ class Group(BaseInstanceGroup):
         **not_implemented("InstanceId", "LoadBalancerNames"),
     }
     attributes: ClassVar = {**AutoScalingGroup.attributes, **BaseInstanceGroup.attributes}
+
+    def mapped_member_tags(self, tags: list[Any]) -> list[Any]:
+        group_tag = {"Key": "metering.AutoScalingGroupName", "Value": GROUP_REFERENCE}
+        return [*super().mapped_member_tags(tags), group_tag]
 
     def validate_properties(self, values: Mapping[str, Any], location: str) -> dict[str, Any]:
         """Validate the properties and convert them to a native scaling group's.

@@ -200,6 +200,13 @@ def _convert_type(kind: str, value: Any, path: str, *, is_hidden: bool = False) 
                 raise _value_fault(f'"{value}"', "is not a boolean", path, is_hidden=is_hidden)
             return text in TRUE
         case "comma_delimited_list":
+            if isinstance(value, list) and value and all(isinstance(item, dict) for item in value):
+                # Heat passes maps to a template in this form, which `Fn::MemberListToMap` reads.
+                return [
+                    f".member.{index}.{key}={part}"
+                    for index, item in enumerate(value)
+                    for key, part in item.items()
+                ]
             if isinstance(value, list):
                 return [item if isinstance(item, str) else str(item) for item in value]
             return [item.strip() for item in str(value).split(",")] if str(value) else []

@@ -144,6 +144,38 @@ def member_ids(site: OrchestrationHarness, type_name: str) -> set[str]:
     return {row["physical_resource_id"] for row in reply.body["resources"]}
 
 
+@pytest.mark.parametrize(
+    ("is_scaling", "tags", "added"),
+    [
+        (False, {}, ["metering.groupname"]),
+        (False, {"metering.team": "a"}, []),
+        (True, {"team": "a"}, ["metering.groupname", "metering.AutoScalingGroupName"]),
+    ],
+)
+def test_member_template_gets_the_tags_and_empty_values_that_heat_passes(
+    site: OrchestrationHarness, is_scaling: bool, tags: dict[str, str], added: list[str]
+) -> None:
+    as_map = {"Fn::MemberListToMap": ["Key", "Value", {"Ref": "Tags"}]}
+    member = {
+        "HeatTemplateFormatVersion": "2012-12-12",
+        "Parameters": {name: {"Type": "String"} for name in ("ImageId", "InstanceType", "UserData")}
+        | {"Tags": {"Type": "CommaDelimitedList"}},
+        "Outputs": {"Tags": {"Value": as_map}},
+    }
+    template = instance_group("", 1)
+    group = template["resources"]["group"]
+    group["properties"]["Tags"] = [{"Key": key, "Value": value} for key, value in tags.items()]
+    if is_scaling:
+        group["type"] = "AWS::AutoScaling::AutoScalingGroup"
+        group["properties"] |= dict.fromkeys(
+            ("MinSize", "MaxSize"), group["properties"].pop("Size")
+        )
+    template["outputs"] = {"tags": {"value": {"get_attr": ["group", "resource.0.Tags"]}}}
+    environment = {"resource_registry": {"AWS::EC2::Instance": "member.yaml"}}
+    stack = site.make(template, files={"member.yaml": json.dumps(member)}, environment=environment)
+    assert site.told() == {"tags": tags | dict.fromkeys(added, completed_ids(site, stack)["group"])}
+
+
 @pytest.mark.parametrize("is_mapped", [False, True])
 def test_launch_configuration_replaces_members_only_in_a_rolling_update(
     site: OrchestrationHarness, is_mapped: bool
