@@ -85,7 +85,7 @@ async def describe_key_pairs(request: Ec2Request) -> JsonObject:
 
 
 def _references_of(key_pair: JsonObject) -> set[str]:
-    return {key_pair["name"], KEY_PAIR.ec2_id(key_pair["id"])}
+    return {key_pair["name"], key_pair["id"], KEY_PAIR.ec2_id(key_pair["id"])}
 
 
 async def delete_key_pair(request: Ec2Request) -> JsonObject:

@@ -21,8 +21,7 @@ FILTERS: dict[str, FilterSource] = {
 async def _edit(request: Ec2Request, edit: Callable[[dict[str, str]], dict[str, str]]) -> None:
     cloud = request.cloud
     for resource_id in request.required("Resources"):
-        kind = ids.kind_of(resource_id)
-        resource = await resources.fetch(cloud, kind, resource_id)
+        kind, resource = await resources.fetch_any(cloud, resource_id)
         if kind is ids.INSTANCE:
             await resources.check_changeable(cloud, resource["id"])
         current = tags.tags_of(kind, resource, await records.get(cloud, kind, resource["id"]))

@@ -131,6 +131,13 @@ async def active_nat_gateways(cloud: Cloud) -> list[JsonObject]:
     return [each for each in await resources.fetch_all(cloud, NAT) if "deleted_us" not in each]
 
 
+async def is_nat_gateway(cloud: Cloud, gateway_id: str) -> bool:
+    """Return True if an EC2 ID or a UUID names a NAT gateway."""
+    if ids.UUID.fullmatch(gateway_id):
+        return await records.get_row(cloud, NAT, gateway_id) is not None
+    return gateway_id.startswith(f"{NAT.prefix}-")
+
+
 async def fetch_nat_gateway(cloud: Cloud, gateway_id: str) -> JsonObject:
     """Return a NAT gateway, which may be deleted. Raises NotFound."""
     try:

@@ -103,6 +103,21 @@ def kind_of(ec2_id: str) -> Kind:
     raise Refused("InvalidID", f"The ID '{ec2_id[:80]}' is not valid")
 
 
+def uuid_range(ec2_id: str) -> tuple[str, str]:
+    """Return the first and the last UUID that a well-formed EC2 ID can stand for."""
+    digits = ec2_id.rpartition("-")[2]
+    start = f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:]}"
+    return f"{start}000-{'0' * 12}", f"{start}fff-{'f' * 12}"
+
+
+def digits_of(text: str) -> str | None:
+    """Return the digits that a UUID and its EC2 ID share, or None if `text` is neither."""
+    if UUID.fullmatch(text):
+        return text.replace("-", "")[:DIGITS]
+    match = EC2_ID.fullmatch(text)
+    return match[2] if match else None
+
+
 async def resolve(cloud: Cloud, kind: Kind, resource_id: str) -> str:
     """Return the UUID for an EC2 ID or a UUID.
 
@@ -115,9 +130,7 @@ async def resolve(cloud: Cloud, kind: Kind, resource_id: str) -> str:
     """
     if UUID.fullmatch(resource_id):
         return resource_id
-    digits = kind.normalize(resource_id).rpartition("-")[2]
-    start = f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:]}"
-    first, last = f"{start}000-{'0' * 12}", f"{start}fff-{'f' * 12}"
+    first, last = uuid_range(kind.normalize(resource_id))
     record = tables.record.c
     statement = sa.select(record.id).where(
         record.project_id == cloud.project_id,

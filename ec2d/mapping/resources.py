@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+
 from core.errors import NotFound
 from core.json_types import JsonObject
 from ec2d.mapping import ids, key_pairs, records
@@ -41,6 +43,16 @@ async def fetch(cloud: Cloud, kind: Kind, resource_id: str) -> JsonObject:
         raise kind.not_found(resource_id) from None
     resource: JsonObject = body[kind.key] if kind.key else body
     return resource
+
+
+async def fetch_any(cloud: Cloud, resource_id: str) -> tuple[Kind, JsonObject]:
+    """Return the type and the resource for an EC2 ID or a UUID. Raises as `fetch` does."""
+    if ids.UUID.fullmatch(resource_id):
+        for kind in ids.KINDS:
+            with contextlib.suppress(NotFound):
+                return kind, await fetch(cloud, kind, resource_id)
+    kind = ids.kind_of(resource_id)
+    return kind, await fetch(cloud, kind, resource_id)
 
 
 async def check_changeable(cloud: Cloud, server_id: str) -> None:

@@ -136,7 +136,7 @@ async def _target(cloud: Cloud, table: JsonObject, values: Mapping[str, str | No
         text = f"The request must contain exactly one of {', '.join(TARGETS)}"
         raise Refused("InvalidParameterCombination" if targets else "MissingParameter", text)
     # EC2 also accepts a NAT gateway as `GatewayId`.
-    if values.get("NatGatewayId") or targets[0].startswith("nat-"):
+    if values.get("NatGatewayId") or await gateways.is_nat_gateway(cloud, targets[0]):
         gateway = await gateways.fetch_nat_gateway(cloud, targets[0])
         if "deleted_us" in gateway:
             raise ids.NAT_GATEWAY.not_found(targets[0])

@@ -1,19 +1,21 @@
 """The filters and pages of EC2's Describe actions. Pure.
 
 An item must match every filter, and one value of each. Values may contain the wildcards `*` and
-`?`, which a backslash escapes. Reference: Amazon EC2 User Guide, "Find your Amazon EC2 resources".
+`?`, which a backslash escapes. In a filter on IDs, a UUID and its EC2 ID match each other.
+Reference: Amazon EC2 User Guide, "Find your Amazon EC2 resources".
 """
 
 from __future__ import annotations
 
 import base64
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from fnmatch import translate
 from typing import Any
 
 from core.errors import Refused
 from core.json_types import JsonObject
+from ec2d.mapping import ids
 from ec2d.protocol.request import scalar_text
 
 FILTERS_MAX = 50
@@ -69,9 +71,12 @@ def apply_filters(
         raise Refused("FilterLimitExceeded", text)
     selected, steps = list(items), 0
     for each in filters:
-        source = _source(each.get("Name", ""), sources)
+        name = each.get("Name", "")
+        source = _source(name, sources)
         exact = {value for value in each.get("Values", ()) if not SPECIAL.search(value)}
         wildcards = set(each.get("Values", ())) - exact
+        is_on_ids = name.endswith("-id") and name in sources
+        other_forms = _id_forms(exact, swap=True) if is_on_ids else set()
         patterns = [re.compile(_pattern(value)) for value in wildcards]
         pattern_chars, matching = sum(map(len, wildcards)), []
         for item in selected:
@@ -81,10 +86,23 @@ def apply_filters(
             if steps > STEPS_MAX:
                 text = "The filters need too many comparisons. Use fewer filters or wildcards."
                 raise Refused("FilterLimitExceeded", text)
-            if exact.intersection(texts) or any(p.match(text) for text in texts for p in patterns):
+            if (
+                exact.intersection(texts)
+                or (other_forms and other_forms & _id_forms(texts))
+                or any(p.match(text) for text in texts for p in patterns)
+            ):
                 matching.append(item)
         selected = matching
     return selected
+
+
+def _id_forms(texts: Iterable[str], *, swap: bool = False) -> set[tuple[str, bool]]:
+    """Return the digits of each ID, and whether it is a UUID. `swap` inverts that flag."""
+    return {
+        (digits, bool(ids.UUID.fullmatch(text)) != swap)
+        for text in texts
+        if (digits := ids.digits_of(text))
+    }
 
 
 def _texts_of(item: JsonObject, source: FilterSource) -> list[str]:

@@ -182,7 +182,8 @@ def _pattern(document: dict[str, Any], depth: int, *, on_body: bool) -> Pattern:
 
 def _add_nested(target: Pattern, pattern: Pattern, depth: int) -> None:
     """Add a pattern to `target`, with a level for each part of a dotted key, up to DEPTH_MAX."""
-    for key, value in (*pattern.conditions.items(), *pattern.children.items()):
+    members: dict[str, Condition | Pattern] = {**pattern.conditions, **pattern.children}
+    for key, value in members.items():
         *path, name = key.split(".", max(DEPTH_MAX - depth, 0))
         parent = target
         for part in path:

@@ -28,6 +28,7 @@ from core.api.query_protocol import (
 from core.api.route import OWN, Route
 from core.errors import Refused
 from core.sql import rows
+from ec2d.mapping import ids
 from stackd import image_catalog
 from stackd.api import hidden_parameters
 from stackd.api.view import mask_credentials, masked, resolve_or_none, text_of
@@ -370,8 +371,11 @@ class CloudFormation:
             QueryFault: No such stack exists.
         """
         resource_columns, stack_columns = stacks.RESOURCES.c, stacks.TABLE.c
+        is_match = resource_columns.physical_id == physical_id
+        if ids.EC2_ID.fullmatch(physical_id):
+            is_match |= resource_columns.physical_id.between(*ids.uuid_range(physical_id))
         conditions = (
-            resource_columns.physical_id == physical_id,
+            is_match,
             stack_columns.project_id == call.identity.project_id,
         )
         statement = sa.select(stack_columns.id).join_from(
@@ -521,6 +525,6 @@ def _describe_stack(row: StackRow, resource_rows: Sequence[ResourceRow], region:
     exported = {
         name: str(resolved.value(output.export, name))
         for name, output in resolved.template.outputs.items()
-        if output.export is not None
+        if output.export is not None and outputs[name] is not None
     }
     return view.stack(row, region, resolved, outputs, exported)

@@ -10,7 +10,7 @@ from core.api.call import ApiRequest
 from core.api.query_protocol import QueryFault, invalid
 from core.sql import rows
 from core.sql.database import Connection
-from stackd.cloudformation.names import id_in
+from stackd.amazon_names import id_in
 from stackd.db import stacks
 from stackd.service import Service
 from stackd.tables.change_set import StackRequest

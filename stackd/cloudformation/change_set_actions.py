@@ -12,10 +12,10 @@ from core.api.query_protocol import QueryFault, invalid
 from core.sql import rows
 from stackd import image_catalog
 from stackd.admin_rights import contributing_admins
+from stackd.amazon_names import change_set_arn
 from stackd.api.view import resolve_or_none
 from stackd.cloudformation import capabilities, change_sets, view
 from stackd.cloudformation.backend import call_orchestration, find_stack, update_stack
-from stackd.cloudformation.names import change_set_arn
 from stackd.cloudformation.params import (
     Params,
     changes_nothing,

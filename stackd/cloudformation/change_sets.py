@@ -9,7 +9,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from stackd import quota
-from stackd.cloudformation.names import id_in
+from stackd.amazon_names import id_in
 from stackd.service import Service
 from stackd.tables import change_set
 from stackd.tables.change_set import ChangeSetListing, ChangeSetRow, StackRequest

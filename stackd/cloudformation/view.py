@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 import sqlalchemy as sa
 
+from stackd.amazon_names import change_set_arn, stack_arn
 from stackd.api import view
-from stackd.cloudformation.names import change_set_arn, stack_arn
 from stackd.db import stacks
 from stackd.db.software_configs import time_text
 from stackd.tables.change_set import ChangeSetListing

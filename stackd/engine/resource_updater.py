@@ -37,7 +37,7 @@ from stackd.engine.reconcile_pass import ReconcilePass
 from stackd.engine.resource_state import dependencies_of, is_partly_updated
 from stackd.engine.stack_actions import drifted_properties, exists
 from stackd.fault import PROGRAMMING_ERRORS, TemplateFault, report_internal_error
-from stackd.resources import creation_policy, ignored_changes, references
+from stackd.resources import creation_policy, ec2_tags, ignored_changes, references
 from stackd.resources.base import IN_PLACE, ResourceContext, ResourceType
 from stackd.resources.nested import NestedStack
 from stackd.resources.registry import (
@@ -111,7 +111,7 @@ class ResourceUpdater:
             desired["resolved_type"] = type_name
             location = f"resources.{name}.metadata"
             desired["metadata"] = await self._service.offload(
-                resolved.value, definition.metadata, location
+                resolved.value, definition.metadata, location, {}
             )
             desired["properties"] = properties
             if row is not None and row["action"] == INIT and row["physical_id"]:
@@ -336,6 +336,7 @@ class ResourceUpdater:
                 raise Refused("RequestLimitExceeded", TOO_MANY_RESOURCES)
             desired["physical_id"] = await resource_type.create(context)
             await references.record(context, resource_type)
+            await ec2_tags.record(context)
             desired["data"] = context.data
             if previous is not None and previous["physical_id"] is None:
                 await rows.delete(db, RESOURCES, RESOURCES.c.id == previous["id"])
@@ -373,6 +374,7 @@ class ResourceUpdater:
                 "data": context.data,
                 "action": ADOPT,
             }
+            await ec2_tags.record(ResourceContext(self._service, self._stack, adopted, {}))
             await rows.update(db, RESOURCES, row["id"], adopted)
             await stacks.record_event(db, self._service, self._stack, adopted)
         self._pass.made_progress = True
@@ -433,6 +435,7 @@ class ResourceUpdater:
             if properties != latest["properties"]:
                 await references.record(context, resource_type)
                 ignored_changes.record(context, resource_type, desired["properties"])
+            await ec2_tags.record(context)  # An earlier release may have created the resource.
             columns["data"] = context.data
             await rows.update(db, RESOURCES, row["id"], columns)
             if "status" in columns:

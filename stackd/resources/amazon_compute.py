@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, ClassVar
 
 from core.errors import Conflict, NotFound
-from ec2d.mapping import block_devices, ids, instance_types, instances, resources, zones
+from ec2d.mapping import block_devices, ids, instance_types, instances, key_pairs, resources, zones
 from ec2d.mapping.addresses import assign_automatic
 from ec2d.mapping.interfaces import create as create_port
 from stackd.db.stacks import FAILED
@@ -516,11 +516,12 @@ class Ec2KeyPair(Translated):
     def translate(self, values: Mapping[str, Any]) -> dict[str, Any]:
         return {"name": values["KeyName"], "public_key": values["PublicKeyMaterial"]}
 
-    def map_attributes(
-        self, context: ResourceContext, native_attributes: Mapping[str, Any]
-    ) -> dict[str, Any]:
-        del native_attributes
-        return {"KeyPairId": context.id}
+    async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
+        """Return the key pair's ID in the EC2 API, which lists only the stack owner's SSH keys."""
+        listed = await key_pairs.list_key_pairs(context.cloud)
+        uuids = {key_pair["name"]: key_pair["id"] for key_pair in listed}
+        uuid = uuids.get(context.id)
+        return {"KeyPairId": uuid and ids.KEY_PAIR.ec2_id(uuid)}
 
 
 RESOURCE_TYPES: dict[str, ResourceType] = {

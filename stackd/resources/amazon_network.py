@@ -358,7 +358,9 @@ class Route(TableEntry):
         table = await fetch(context, ids.ROUTE_TABLE, values["RouteTableId"])
         if str(vpcs.parse_cidr(cidr)) in table["routes"]:
             raise Refused("RouteAlreadyExists", f"The route identified by {cidr} already exists.")
-        if values["GatewayId"] and not values["GatewayId"].startswith("nat-"):
+        if values["GatewayId"] and not await gateways.is_nat_gateway(
+            context.cloud, values["GatewayId"]
+        ):
             await fetch(context, ids.INTERNET_GATEWAY, values["GatewayId"])
         await route_tables.create_route(context.cloud, table, cidr, values)
         return str(context.row["id"])
@@ -492,6 +494,13 @@ class EipAssociation(ResourceType):
         address = await fetch(context, ids.ADDRESS, context.data["address"])
         if address["port_id"] == context.data["port"]:
             await addresses.disassociate(context.cloud, address)
+
+    def reference(self, row: ResourceRow) -> Any:
+        """Return the association's ID in the EC2 API. Adoption data from Heat has none."""
+        data = row["data"]
+        if not {"address", "port"} <= data.keys():
+            return row["physical_id"]
+        return addresses.association_id({"id": data["address"]}, data["port"])
 
 
 RESOURCE_TYPES: dict[str, ResourceType] = {

@@ -1,4 +1,4 @@
-"""Conversion of EC2 IDs, such as `vol-0123456789abcdef0`, in the properties of compute types."""
+"""Conversion of EC2 IDs, such as `vol-0123456789abcdef0`, in resource properties."""
 
 from __future__ import annotations
 
@@ -18,8 +18,28 @@ KINDS = {
     "SubnetId": ids.SUBNET,
     "NetworkInterfaceId": ids.INTERFACE,
     "SecurityGroupIds": ids.SECURITY_GROUP,
+    "SecurityGroups": ids.SECURITY_GROUP,
     "GroupSet": ids.SECURITY_GROUP,
 }
+# The properties of all `AWS::` types that hold IDs end in one of these.
+ID_PROPERTIES = ("Id", "Ids", "GroupSet", "SecurityGroups", "Subnets", "VPCZoneIdentifier")
+
+
+def name_same_resources(before: Any, after: Any, key: str) -> bool:
+    """Return True if two values of the property `key` differ at most in the form of their IDs."""
+    if isinstance(before, Mapping) and isinstance(after, Mapping):
+        return before.keys() == after.keys() and all(
+            name_same_resources(before[name], after[name], str(name)) for name in before
+        )
+    if isinstance(before, list) and isinstance(after, list):
+        return len(before) == len(after) and all(
+            name_same_resources(old, new, key) for old, new in zip(before, after, strict=True)
+        )
+    if key.endswith(ID_PROPERTIES) and isinstance(before, str) and isinstance(after, str):
+        uuid, ec2_id = (before, after) if ids.UUID.fullmatch(before) else (after, before)
+        if ids.UUID.fullmatch(uuid) and ids.EC2_ID.fullmatch(ec2_id):
+            return ids.digits_of(uuid) == ids.digits_of(ec2_id)
+    return bool(before == after)
 
 
 def _references(value: Any, key: str = "") -> Iterator[tuple[ids.Kind, str]]:

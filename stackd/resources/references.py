@@ -6,10 +6,12 @@ achieves the same with its translation rules.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping
 from typing import Any
 
-from core.errors import Refused
+from core.errors import NotFound, Refused
+from stackd.resources import ec2_ids
 from stackd.resources.base import ID_PATTERN, Property, ResourceContext, ResourceType, is_empty
 from stackd.resources.registry import is_same_type, resource_type_of
 from stackd.template.resolver import has_unknown
@@ -17,6 +19,8 @@ from stackd.template.resolver import has_unknown
 # Key in a resource's data: the ID that each name had when it was applied, by "type:name".
 # The name may since have been changed, or reused for another object.
 RESOLVED = "resolved"
+# The types that accept both an EC2 ID and a UUID.
+EC2_TYPES = ("AWS::EC2::", "AWS::AutoScaling::", "AWS::ElasticLoadBalancingV2::")
 IDENTITY_TYPES = ("domain", "group", "project", "user")
 COLLECTIONS = {
     "flavor": "/compute/v2.1/flavors",
@@ -95,6 +99,9 @@ async def record(context: ResourceContext, resource_type: ResourceType) -> None:
     Raises:
         Unavailable: A service that resolves names does not respond.
     """
+    if context.row["resolved_type"].startswith(EC2_TYPES):
+        with contextlib.suppress(NotFound):  # The operation that needs the resource reports this.
+            await ec2_ids.resolve(context)
     if has_references(resource_type.properties):
         recorded = context.data.pop(RESOLVED, {})
         resolver = _Resolver(context, recorded)
@@ -132,7 +139,13 @@ async def equivalent_properties(
         if has_references({name: schema}):
             spellings.setdefault(schema.alias_of or name, []).append(name)
     resolver = _Resolver(context, context.data.get(RESOLVED, {}))
-    result: dict[str, Any] = {}
+    result = {
+        name: value
+        for name, value in requested.items()
+        if type_name.startswith(EC2_TYPES)
+        and value != context.properties.get(name)
+        and ec2_ids.name_same_resources(context.properties.get(name), value, name)
+    }
     for names in spellings.values():
         before = {name: context.properties.get(name) for name in names}
         after = {name: requested.get(name) for name in names}

@@ -6,9 +6,9 @@ import functools
 from collections.abc import Mapping
 from typing import Any
 
+from stackd.amazon_names import aws_pseudo_parameters
 from stackd.cloudformation import functions as amazon_functions
 from stackd.cloudformation import template as amazon
-from stackd.cloudformation.names import aws_pseudo_parameters
 from stackd.template import functions, hot
 from stackd.template.hot import VERSION_KEY, Template
 from stackd.template.resolver import Function, TemplateVersion

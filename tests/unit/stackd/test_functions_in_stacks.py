@@ -7,8 +7,8 @@ import json
 import re
 from typing import Any
 
+from stackd.amazon_names import aws_pseudo_parameters
 from stackd.cloudformation import functions as amazon_functions
-from stackd.cloudformation.names import aws_pseudo_parameters
 from stackd.db import stacks
 from stackd.template import functions
 from stackd.template.hot import load_document
