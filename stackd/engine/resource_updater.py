@@ -336,7 +336,7 @@ class ResourceUpdater:
                 raise Refused("RequestLimitExceeded", TOO_MANY_RESOURCES)
             desired["physical_id"] = await resource_type.create(context)
             await references.record(context, resource_type)
-            await ec2_tags.record(context)
+            await ec2_tags.record(self._pass.context_for(desired))
             desired["data"] = context.data
             if previous is not None and previous["physical_id"] is None:
                 await rows.delete(db, RESOURCES, RESOURCES.c.id == previous["id"])
@@ -374,7 +374,7 @@ class ResourceUpdater:
                 "data": context.data,
                 "action": ADOPT,
             }
-            await ec2_tags.record(ResourceContext(self._service, self._stack, adopted, {}))
+            await ec2_tags.record(self._pass.context_for(adopted))
             await rows.update(db, RESOURCES, row["id"], adopted)
             await stacks.record_event(db, self._service, self._stack, adopted)
         self._pass.made_progress = True

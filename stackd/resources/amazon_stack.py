@@ -12,12 +12,14 @@ from typing import Any, ClassVar
 import msgspec
 
 from stackd import image_catalog, sources
-from stackd.db import stacks
+from stackd.db import exports, stacks
 from stackd.fault import TemplateFault
 from stackd.resources.base import IN_PLACE, Disruption, Property, ResourceContext, ResourceType
 from stackd.resources.nested import IMAGES, NestedStack
 from stackd.template.definition import OUTPUT_ERRORS, StackDefinition
 from stackd.template.hot import load_document
+
+IMPORTS = "imports"  # Resource data key: `StackDefinition.imports` for the nested stack.
 
 
 class AmazonStack(NestedStack):
@@ -30,13 +32,31 @@ class AmazonStack(NestedStack):
     }
 
     async def prepare_update(self, context: ResourceContext) -> dict[str, Any]:
-        """Return the template text, from the stack's files or from its URL, and its images."""
+        """Return the template text, from the stack's files or its URL, with images and imports."""
         url = str(context.properties["TemplateURL"])
         text = stacks.load_definition(context.stack["definition"]).files.get(url)
         if text is None:
             text = await sources.fetch_text(context.service, context.stack, url)
         owner = context.service.context(context.stack["project_id"], context.stack["user_id"])
-        return {"template": text, IMAGES: await image_catalog.load(context.service, owner, text)}
+        data = {"template": text, IMAGES: await image_catalog.load(context.service, owner, text)}
+        if "ImportValue" not in text:
+            return data
+        async with context.service.database.read() as db:
+            exported = await exports.list_for_project(db, context.stack["project_id"])
+        trial = ResourceContext(context.service, context.stack, context.row, context.properties)
+        trial.data |= data | {IMPORTS: {row["name"]: row["value"] for row in exported}}
+        return data | {IMPORTS: await context.service.offload(self._used_imports, trial)}
+
+    def _used_imports(self, context: ResourceContext) -> dict[str, Any]:
+        """Return the exports that the template imports, which therefore cannot be deleted."""
+        available, resolved = context.data[IMPORTS], self._resolve_nested(context)
+        for name, resource in resolved.resources.items():
+            policies = resource.update_policy, resource.creation_policy
+            resolved.value([resource.properties, resource.metadata, *policies], f"resources.{name}")
+        for name in resolved.template.outputs:
+            resolved.output(name)
+        resolved.exported()
+        return {name: available[name] for name in sorted(resolved.imported_names)}
 
     async def prepare_create(self, context: ResourceContext) -> None:
         """Fetch the template into the resource data."""
@@ -57,13 +77,12 @@ class AmazonStack(NestedStack):
             raise TemplateFault("its template is not available until the resource is created")
         template = load_document(context.data.pop("template"))
         definition = self._build_definition(context, template, context.properties["Parameters"])
-        if (
-            context.properties["TemplateURL"]
-            in stacks.load_definition(context.stack["definition"]).files
-        ):
+        imports = context.data.pop(IMPORTS, {})
+        files = stacks.load_definition(context.stack["definition"]).files
+        if context.properties["TemplateURL"] in files and not imports:
             return definition
-        # Any project member could have written that object.
-        return msgspec.structs.replace(definition, admins=())
+        # Any project member could have written that object or an export.
+        return msgspec.structs.replace(definition, admins=(), imports=imports)
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         """Return the nested stack's outputs as `Outputs.NAME` attributes."""

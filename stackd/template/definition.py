@@ -391,6 +391,8 @@ class ResolvedTemplate:
         return self.template.mappings[name]
 
     def imported(self, name: str) -> Any:
+        if self._images is None:  # Validation does not depend on the project's images or exports.
+            return UNKNOWN
         if name not in self._imports:
             raise TemplateFault(f"No export named {name[:255]} found.")
         self.imported_names.add(name)

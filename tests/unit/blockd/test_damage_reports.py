@@ -35,6 +35,7 @@ def test_a_damaged_volume_fails_the_check(
             await node.host.open(OpenCall("a", "v"))
             monkeypatch.setattr(node.server.export("a").disk, "read", damaged)
             client = await node.client("a")
+            await client.write(0, b"x" * 4096)
             assert (await client.request(Command.READ, 0, 4096)).error == Error.EIO
         (finding,) = damage_findings(Metrics(DAMAGE.samples).exposition().text())
         assert (finding.name, finding.good) == ("volume v", False)

@@ -10,8 +10,10 @@ from core.errors import Corrupt, NotFound, Unavailable
 from core.observability.metric_catalog import DAMAGED_DATA
 from core.rpc.queue_logs import Loss, Problem, result_of
 from queued import usage
-from queued.engine import queues, subscriptions
-from queued.engine.records import Subscription
+from queued.engine import messages, queues, subscriptions
+from queued.engine.messages import Outgoing
+from queued.engine.payload import Payload, encode_payload
+from queued.engine.records import Queue, Subscription
 from queued.peers import Peers
 from queued.repair import check, repair
 from queued.server import QueueServer
@@ -77,9 +79,10 @@ async def test_the_loss_of_any_one_entry_leaves_a_working_project(ring, project)
         created = await project.run(lambda t: subscriptions.create(t, record))
         confirmed = Subscription("queue:q", created.id, "http", "http://a", confirmed=True)
         await project.run(lambda t: subscriptions.update(t, confirmed))
-        await send(project, f"~{created.id}", "copy")
+        copy = Outgoing(encode_payload(Payload("copy")))
+        await project.run(lambda t: messages.send(t, subscriptions.outbox_of(t, created), copy))
         await create_queue(project, "other.fifo", fifo=True)
-        await project.run(lambda t: queues.update(t, queues.get(t, "other.fifo")))
+        await project.run(lambda t: queues.update(t, Queue("other.fifo", fifo=True, delay_s=1)))
         first, _ = await receive(project, "q", limit=2, visibility_s=0)
         await delete(project, "q", first)
         return await send(project, "q", "d")

@@ -144,15 +144,17 @@ def test_the_templates_use_every_function_and_pseudo_parameter() -> None:
         assert names <= set(re.findall(r'"([\w:]+)"', json.dumps(load_document(text))))
 
 
-def test_cloudformation_functions_in_validate_create_and_update(site: OrchestrationHarness) -> None:
-    exporter = {
-        "Resources": {"None": {"Type": "OS::Heat::None"}},
-        "Outputs": {"Shared": {"Value": "exported", "Export": {"Name": "shared"}}},
+def export_values(site: OrchestrationHarness) -> None:
+    outputs = {
+        name: {"Value": "exported", "Export": {"Name": name}} for name in ("shared", "other")
     }
-    site.aws("CreateStack", StackName="base", TemplateBody=json.dumps(exporter))
-    site.finish()
+    site.make({"Resources": {"None": {"Type": "OS::Heat::None"}}, "Outputs": outputs}, "base")
+
+
+def test_cloudformation_functions_in_validate_create_and_update(site: OrchestrationHarness) -> None:
     for action in ("ValidateTemplate", "GetTemplateSummary"):
         assert site.aws(action, TemplateBody=AMAZON).get("Error") is None
+    export_values(site)
     for word, change_type in (("a", "CREATE"), ("b", ""), ("a", "UPDATE")):
         parameters = [{"ParameterKey": "Word", "ParameterValue": word}]
         request: dict[str, Any] = {"TemplateBody": AMAZON, "Parameters": parameters}
@@ -237,6 +239,8 @@ def test_hot_functions_in_validate_create_and_update(site: OrchestrationHarness)
 
 def test_functions_in_a_nested_cloudformation_stack(site: OrchestrationHarness) -> None:
     values = [{"Ref": "AWS::Region"}, {"Ref": "Word"}, {"Fn::ResourceFacade": "Metadata"}]
+    values.append({"Fn::ImportValue": "shared"})
+    export_values(site)
     inner = {
         "Parameters": {"Word": {"Type": "String", "Default": "default"}},
         "Resources": {"Value": {"Type": "OS::Heat::Value", "Properties": {"value": values}}},
@@ -249,4 +253,7 @@ def test_functions_in_a_nested_cloudformation_stack(site: OrchestrationHarness) 
         "Outputs": {"Value": {"Value": {"Fn::GetAtt": "Inner.Outputs.Value"}}},
     }
     site.make(outer, files={"inner.yaml": json.dumps(inner)})
-    assert site.told() == {"Value": [site.stackd.region, "default", {"a": 1}]}
+    assert site.told() == {"Value": [site.stackd.region, "default", {"a": 1}, "exported"]}
+    assert len(site.aws("ListImports", ExportName="shared")["Imports"]) == 1
+    assert "not imported" in site.aws("ListImports", ExportName="other")["Error"]["Message"]
+    assert site.delete() == "DELETE_COMPLETE"
