@@ -18,7 +18,8 @@ import msgspec
 
 from core.errors import Corrupt, NotFound, PreconditionFailed, RingstackError, Unavailable
 from core.http.message import Request, Response
-from core.rpc.queue_logs import CHECK, LOGS_PATH, PLAN, REPAIR, Loss, Problem, result_of
+from core.rpc.queue_damage import Loss, Problem
+from core.rpc.queue_logs import CHECK, LOGS_PATH, PLAN, REPAIR, result_of
 from queued.engine.messages import REMOVALS_MAX
 from queued.engine.records import Entry
 from queued.engine.salvage import Salvage, messages_in

@@ -13,7 +13,8 @@ from core.installation import Installation
 from core.observability import damage
 from core.observability.metric_catalog import DAMAGED_DATA
 from core.rpc import queue_client, queue_wire
-from core.rpc.queue_logs import Problem, call_logs
+from core.rpc.queue_damage import Problem
+from core.rpc.queue_logs import call_logs
 from meterd.prometheus.scrape import parse_exposition
 from noded.scraping import METRICS, fetch_exposition
 from store.cluster_store import ClusterStore

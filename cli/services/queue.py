@@ -13,7 +13,8 @@ from cli.options import data_option
 from core.errors import Conflict
 from core.installation import Installation
 from core.real import RealEnv
-from core.rpc.queue_logs import PLAN, REPAIR, Loss, call_logs
+from core.rpc.queue_damage import Loss
+from core.rpc.queue_logs import PLAN, REPAIR, call_logs
 from core.timestamps import format_with_offset
 from queued.engine.records import HIDDEN_PREFIX
 

@@ -6,7 +6,6 @@ one to the other. These digits hold 62 random bits.
 
 from __future__ import annotations
 
-import re
 from typing import NamedTuple
 
 import sqlalchemy as sa
@@ -15,10 +14,9 @@ from core.errors import NotFound, Refused
 from core.sql import rows
 from ec2d import tables
 from ec2d.mapping.cloud import COMPUTE, IMAGE, NETWORK, VOLUME, Cloud
+from ec2d.protocol import id_forms
 
-DIGITS = 17
-UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-EC2_ID = re.compile(r"([a-z-]+)-([0-9a-f]{17}|[0-9a-f]{8})")
+DIGITS, UUID, EC2_ID = id_forms.DIGITS, id_forms.UUID, id_forms.EC2_ID
 
 
 class Kind(NamedTuple):
@@ -108,14 +106,6 @@ def uuid_range(ec2_id: str) -> tuple[str, str]:
     digits = ec2_id.rpartition("-")[2]
     start = f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:]}"
     return f"{start}000-{'0' * 12}", f"{start}fff-{'f' * 12}"
-
-
-def digits_of(text: str) -> str | None:
-    """Return the digits that a UUID and its EC2 ID share, or None if `text` is neither."""
-    if UUID.fullmatch(text):
-        return text.replace("-", "")[:DIGITS]
-    match = EC2_ID.fullmatch(text)
-    return match[2] if match else None
 
 
 async def resolve(cloud: Cloud, kind: Kind, resource_id: str) -> str:

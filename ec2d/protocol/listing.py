@@ -15,7 +15,7 @@ from typing import Any
 
 from core.errors import Refused
 from core.json_types import JsonObject
-from ec2d.mapping import ids
+from ec2d.protocol.id_forms import UUID, digits_of
 from ec2d.protocol.request import scalar_text
 
 FILTERS_MAX = 50
@@ -99,9 +99,9 @@ def apply_filters(
 def _id_forms(texts: Iterable[str], *, swap: bool = False) -> set[tuple[str, bool]]:
     """Return the digits of each ID, and whether it is a UUID. `swap` inverts that flag."""
     return {
-        (digits, bool(ids.UUID.fullmatch(text)) != swap)
+        (digits, bool(UUID.fullmatch(text)) != swap)
         for text in texts
-        if (digits := ids.digits_of(text))
+        if (digits := digits_of(text))
     }
 
 

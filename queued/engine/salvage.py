@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 
 from msgspec.structs import replace
 
-from core.rpc.queue_logs import Loss
+from core.rpc.queue_damage import Loss
 from queued.engine.records import HIDDEN_PREFIX, Entry, Message, Queue
 from queued.engine.state import ProjectState
 

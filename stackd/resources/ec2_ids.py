@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ec2d.mapping import ids
+from ec2d.protocol.id_forms import digits_of
 from stackd.resources.base import ResourceContext
 
 UUIDS = "uuids"  # Key in a resource's data: the UUID of each EC2 ID.
@@ -38,7 +39,7 @@ def name_same_resources(before: Any, after: Any, key: str) -> bool:
     if key.endswith(ID_PROPERTIES) and isinstance(before, str) and isinstance(after, str):
         uuid, ec2_id = (before, after) if ids.UUID.fullmatch(before) else (after, before)
         if ids.UUID.fullmatch(uuid) and ids.EC2_ID.fullmatch(ec2_id):
-            return ids.digits_of(uuid) == ids.digits_of(ec2_id)
+            return digits_of(uuid) == digits_of(ec2_id)
     return bool(before == after)
 
 

@@ -8,7 +8,8 @@ from apid.operate.damage_checks import queue_finding
 from cli.services.queue import describe
 from core.errors import Corrupt, NotFound, Unavailable
 from core.observability.metric_catalog import DAMAGED_DATA
-from core.rpc.queue_logs import Loss, Problem, result_of
+from core.rpc.queue_damage import Loss, Problem
+from core.rpc.queue_logs import result_of
 from queued import usage
 from queued.engine import messages, queues, subscriptions
 from queued.engine.messages import Outgoing
