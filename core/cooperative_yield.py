@@ -15,6 +15,7 @@ from typing import TypeVar
 from weakref import WeakKeyDictionary
 
 from core.fair_lock import FairLock
+from core.fair_scheduler import pause_if_due
 
 T = TypeVar("T")
 
@@ -29,8 +30,10 @@ async def yield_to_others() -> None:
 
 
 async def iterate_cooperatively(items: Iterable[T], batch_size: int) -> AsyncIterator[T]:
-    """Iterate over `items`, yielding to other tasks after every `batch_size` items."""
+    """Iterate over `items`, yielding to other tasks after every `batch_size` or slow items."""
     for number, item in enumerate(items, 1):
         yield item
         if number % batch_size == 0:
             await yield_to_others()
+        else:
+            await pause_if_due()

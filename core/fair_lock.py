@@ -8,10 +8,19 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import KeysView
 from contextvars import ContextVar
 
+SERVICE_PROJECT_ID = "ringstack-service"  # The project of the cloud's own services and daemons.
 # The requester on whose behalf the task runs.
 REQUESTER: ContextVar[str] = ContextVar("asker", default="")
+# The number of fair locks that the task holds or waits for.
+LOCKS_HELD: ContextVar[int] = ContextVar("locks_held", default=0)
+
+
+def is_tenant(requester: str | None = None) -> bool:
+    """Return True unless a requester, by default this task's, is the cloud itself."""
+    return (REQUESTER.get() if requester is None else requester) not in {"", SERVICE_PROJECT_ID}
 
 
 class FairLock:
@@ -22,7 +31,12 @@ class FairLock:
         # Ordered by turn, next requester first.
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
 
+    def waiting_requesters(self) -> KeysView[str]:
+        """Return the requesters that wait for the lock."""
+        return self._waiting.keys()
+
     async def __aenter__(self) -> None:
+        LOCKS_HELD.set(LOCKS_HELD.get() + 1)
         if self._free:
             self._free -= 1
             return
@@ -31,11 +45,13 @@ class FairLock:
         try:
             await waiter
         except asyncio.CancelledError:
+            LOCKS_HELD.set(LOCKS_HELD.get() - 1)
             if not waiter.cancelled():  # The lock had already been granted.
                 self._release()
             raise
 
     async def __aexit__(self, *_: object) -> None:
+        LOCKS_HELD.set(LOCKS_HELD.get() - 1)
         self._release()
 
     def _release(self) -> None:

@@ -62,11 +62,31 @@ BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 IDLE_NICE = 15
 PUNCH_HOLE = 0x03  # FALLOC_FL_PUNCH_HOLE with the required FALLOC_FL_KEEP_SIZE.
 TOKEN_BYTES = 8
+SHARED_AFTER_S = 0.0005
 
 
 def thread_cpu_s() -> float:
     """Return this thread's CPU time, which, unlike loop time, advances within an iteration."""
     return time.thread_time()
+
+
+def monotonic_s() -> float:
+    """Return the elapsed time, which, unlike loop time, advances within an iteration."""
+    return time.monotonic()
+
+
+@contextlib.contextmanager
+def sharing_interpreter() -> Iterator[None]:
+    """In a worker thread, pause after a slow block for as long as the block has computed.
+
+    A call into C holds the interpreter lock until it returns. The event loop needs that lock again
+    after each system call, so a series of such calls would delay a request a hundredfold.
+    """
+    started_s = thread_cpu_s()
+    yield
+    used_s = thread_cpu_s() - started_s
+    if used_s > SHARED_AFTER_S and threading.current_thread() is not threading.main_thread():
+        time.sleep(used_s)
 
 
 class RealEnv:

@@ -7,6 +7,22 @@ from typing import Any
 import msgspec
 
 DEPTH_MAX = 100  # Maximum nesting of objects and lists.
+# Decoding holds the interpreter lock for up to half a microsecond per value.
+VALUES_MAX = 200_000
+
+
+def has_too_many_values(raw: bytes) -> bool:
+    """Return True if a JSON text has more than about `VALUES_MAX` values, without decoding it."""
+    if _count_values(raw) <= VALUES_MAX:
+        return False
+    unescaped = raw.replace(b"\\\\", b"").replace(b'\\"', b"")
+    if unescaped.count(b'"') > 4 * VALUES_MAX:  # Each value has at most a key and a string.
+        return True
+    return _count_values(b"".join(unescaped.split(b'"')[::2])) > VALUES_MAX
+
+
+def _count_values(raw: bytes) -> int:
+    return len(raw) if len(raw) <= VALUES_MAX else sum(map(raw.count, (b",", b"[", b"{")))
 
 
 def decode_json(raw: bytes) -> Any:
@@ -16,8 +32,10 @@ def decode_json(raw: bytes) -> Any:
     here might fail to decode when read back from the database.
 
     Raises:
-        ValueError: The body is not JSON or is nested too deeply.
+        ValueError: The body is not JSON or is nested too deeply, or has too many values.
     """
+    if has_too_many_values(raw):
+        raise ValueError("the JSON has too many values")
     try:
         document = msgspec.json.decode(raw)
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):

@@ -16,6 +16,7 @@ from core.api.fault import Fault
 from core.http.server import Request, Response
 
 FIELDS_MAX = 2000
+LARGE_FORM_CHARS = 256 * 1024
 DEPTH_MAX = 8
 NUMBER = re.compile(r"[0-9]{1,6}")
 XML = ("Content-Type", "text/xml")
@@ -48,6 +49,9 @@ def invalid(message: str) -> QueryFault:
 def fields(raw: str) -> dict[str, str]:
     """Parse a form body or query string, or raise QueryFault if it is malformed."""
     try:
+        if len(raw) > LARGE_FORM_CHARS and raw.count("&") < FIELDS_MAX:
+            parts = (field.partition("=") for field in raw.split("&") if field)
+            return {_unquote(name): _unquote(value) for name, _, value in parts}
         pairs = parse_qsl(
             raw,
             keep_blank_values=True,
@@ -58,6 +62,12 @@ def fields(raw: str) -> dict[str, str]:
     except ValueError as error:
         raise QueryFault("MalformedQueryString", f"the query is malformed: {error}") from None
     return dict(pairs)
+
+
+def _unquote(text: str) -> str:
+    """Decode like `unquote_plus`, which takes 0.1 s per megabyte, but reject a stray `%`."""
+    escaped = text.encode().replace(b"+", b" ").replace(b"\\", b"\\\\").replace(b"%", b"\\x")
+    return escaped.decode("unicode_escape").encode("latin-1").decode()
 
 
 def form_of(request: Request, raw: bytes) -> dict[str, str]:

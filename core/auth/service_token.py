@@ -14,9 +14,10 @@ from core.auth.keyring import Keyring
 from core.auth.token import NONCE_BYTES, audit_text, encrypt_identity
 from core.env import Env
 from core.errors import Unavailable
+from core.fair_lock import SERVICE_PROJECT_ID
 
 USER_ID = "ringstack-service"
-PROJECT_ID = "ringstack-service"
+PROJECT_ID = SERVICE_PROJECT_ID
 # The domain and the name of the project that owns managed guests and the services' images.
 RESERVED_DOMAIN_ID, SERVICE_PROJECT_NAME = "ringstack-services", "service"
 MACHINE_ID = (

@@ -24,6 +24,7 @@ import sqlalchemy as sa
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
 from core.fair_lock import REQUESTER
+from core.fair_scheduler import run_fairly
 from core.jobs.attempt import Attempt, AttemptLost, current
 from core.jobs.queue import LEASE_US, SECOND_US, Job, JobQueue, JobRow, P, owner_name
 from core.observability.request_scope import RequestScope
@@ -202,7 +203,7 @@ class Worker(Generic[S, P]):
     async def _run_in_scope(self, row: JobRow[P], began_s: float) -> None:
         """Run a job, with the ID of the request that started it in its log lines."""
         with RequestScope({"id": row["request_id"]}):
-            await self._run_job(row, began_s)
+            await run_fairly(self._run_job(row, began_s), row["kind"])
 
     async def _claim(self) -> list[JobRow[P]]:
         async with self._service.database.write() as db:

@@ -113,6 +113,10 @@ class Backend(Protocol):
 
     def write(self) -> AbstractAsyncContextManager[Connection]: ...
 
+    async def has_waiting_tenant(self) -> bool:
+        """Return True if a tenant's transaction in another process waits for the write lock."""
+        ...
+
     def alter(self) -> AbstractAsyncContextManager[Connection]: ...
 
     async def close(self) -> None:

@@ -4,8 +4,8 @@ Both backends give the same guarantees. Reads see one consistent snapshot. Write
 by an immediate transaction in SQLite and an advisory lock in PostgreSQL, so a check made in a write
 transaction still holds at commit.
 
-Within a process, the write lock is granted round-robin among projects. Statements use bound
-parameters only.
+Within a process, projects share the write lock by time, and their transactions have a deadline
+(docs/internals/fairness.md). Statements use bound parameters only.
 """
 
 from __future__ import annotations
@@ -18,15 +18,18 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
 
 import sqlalchemy as sa
 
-from core.errors import Full
-from core.fair_lock import FairLock
+from core.errors import Full, Unavailable
+from core.fair_lock import REQUESTER, FairLock, is_tenant
+from core.fair_scheduler import current_meter
 from core.observability.trace import Span
 from core.sql.clock import Clock
 from core.sql.connection import Backend, ServerUnavailable, database_unavailable
 from core.sql.connection import Connection as Connection  # noqa: PLC0414
+from core.sql.deadline import Deadline, limited
 from core.sql.outage import OutageTracker
 from core.sql.sqlite import Connect, SqliteBackend, SqliteConnection
 
@@ -34,6 +37,8 @@ log = logging.getLogger("ringstack.database")
 
 CLOSE_S = 5.0
 WRITE_QUEUE_S = 30.0
+PROJECT_READERS_MAX = 8  # The backends have more connections, so some remain for other projects.
+LONG_WRITE_S = 0.02  # The CPU time above which a project leaves the writer to others afterwards.
 AFTER = "ringstack_after"
 CHANGED = "ringstack_changed"
 EVENTS = "ringstack_happened"
@@ -124,6 +129,7 @@ class _Writer(NamedTuple):
 
 
 SHARED_TRANSACTION: ContextVar[_Writer | None] = ContextVar("shared_transaction", default=None)
+_IS_READING: ContextVar[bool] = ContextVar("is_reading", default=False)
 
 
 class Database:
@@ -134,6 +140,8 @@ class Database:
         self.sqlite = url.startswith("sqlite")
         self._writing = FairLock()
         self._writer: _Writer | None = None
+        self._project_writers: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._project_readers: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self._clock = Clock()
         self.outages = OutageTracker()
         # Accounting hooks. Each runs inside a write transaction, just before commit, and receives
@@ -196,14 +204,15 @@ class Database:
         result.
 
         Each inner transaction is a savepoint and is atomic on its own. Code in the block must not
-        wait for anything except the database.
+        wait for anything except the database. The transaction has a deadline, even in a job.
         """
-        async with self.write() as connection:
-            token = SHARED_TRANSACTION.set(self._writer)
-            try:
-                yield connection
-            finally:
-                SHARED_TRANSACTION.reset(token)
+        with limited():
+            async with self.write() as connection:
+                token = SHARED_TRANSACTION.set(self._writer)
+                try:
+                    yield connection
+                finally:
+                    SHARED_TRANSACTION.reset(token)
 
     def _shared(self) -> Connection | None:
         """Return the connection of this task's `shared_transaction` block, or None outside one."""
@@ -219,8 +228,27 @@ class Database:
         if (shared := self._shared()) is not None:
             yield shared
             return
-        async with Span("read", "database"), self._connected(self._backend.read()) as connection:
+        async with (
+            Span("read", "database"),
+            self._turn_to_read(),
+            self._connected(self._backend.read()) as connection,
+        ):
             yield connection
+
+    @contextlib.asynccontextmanager
+    async def _turn_to_read(self) -> AsyncIterator[None]:
+        """Limit a project's concurrent reads, except those inside another transaction."""
+        is_writing = self._writer is not None and self._writer.task is asyncio.current_task()
+        if current_meter() is None or not is_tenant() or is_writing or _IS_READING.get():
+            yield
+            return
+        readers = asyncio.Semaphore(PROJECT_READERS_MAX)
+        async with self._project_readers.setdefault(REQUESTER.get(), readers):
+            _IS_READING.set(True)
+            try:
+                yield
+            finally:
+                _IS_READING.set(False)
 
     @contextlib.asynccontextmanager
     async def write(self) -> AsyncIterator[Connection]:
@@ -232,6 +260,7 @@ class Database:
         Raises:
             Unavailable: The database does not respond. If this happens at commit, the transaction
                 may have been committed.
+            Refused: The transaction has exceeded its deadline, and was rolled back.
         """
         if (shared := self._shared()) is not None:
             before = len(resource_events := shared.info[EVENTS])
@@ -248,7 +277,8 @@ class Database:
         await self._backend.wait_for_recovery()
         async with (
             Span("write", "database"),
-            self._writing if self.sqlite else self._turn_to_write(),
+            self._turn_to_write() as deadline,
+            deadline.enforced(),
             self._connected(self._backend.write()) as connection,
         ):
             connection.info[AFTER] = after = dict[str, Callable[[], None]]()
@@ -256,11 +286,12 @@ class Database:
             connection.info[EVENTS] = resource_events = list[ResourceEvent]()
             self._writer = _Writer(asyncio.current_task(), connection)
             try:
-                if (guard := GUARD.get()) is not None:
-                    await guard(connection)
-                yield connection
-                for account_hook in self.accounting_hooks if changes or resource_events else ():
-                    await self._run_accounting_hook(account_hook, connection, changes)
+                with deadline.running():
+                    if (guard := GUARD.get()) is not None:
+                        await guard(connection)
+                    yield connection
+                    for hook in self.accounting_hooks if changes or resource_events else ():
+                        await self._run_accounting_hook(hook, connection, changes)
             finally:
                 self._writer = None
         for wake in after.values():
@@ -269,19 +300,56 @@ class Database:
             await commit_hook()
 
     @contextlib.asynccontextmanager
-    async def _turn_to_write(self) -> AsyncIterator[None]:
-        """Hold this process's write lock, or raise Unavailable after `WRITE_QUEUE_S` seconds.
+    async def _turn_to_write(self) -> AsyncIterator[Deadline]:
+        """Hold this process's write lock, and yield the deadline for a transaction.
 
-        A slow server trips no other limit, and the queue would grow long after its clients left.
+        Raises:
+            Unavailable: With PostgreSQL, the wait exceeds `WRITE_QUEUE_S`. A slow server trips no
+                other limit, and the queue would grow long after its clients left.
         """
+        meter = current_meter()
+        deadline = Deadline(meter, self._is_contended)
         async with contextlib.AsyncExitStack() as stack:
             try:
-                async with asyncio.timeout(WRITE_QUEUE_S):
+                async with asyncio.timeout(None if self.sqlite else WRITE_QUEUE_S):
+                    if meter is not None and is_tenant():
+                        await stack.enter_async_context(self._project_turn(deadline))
                     await stack.enter_async_context(self._writing)
             except TimeoutError:
                 log.warning("the database is overloaded: a write waited %.0f s", WRITE_QUEUE_S)
                 raise database_unavailable() from None
+            try:
+                yield deadline
+            finally:
+                deadline.has_delayed_others = self._others_wait() or deadline.error is not None
+
+    @contextlib.asynccontextmanager
+    async def _project_turn(self, deadline: Deadline) -> AsyncIterator[None]:
+        """Admit one transaction of a project at a time to the queue for the write lock.
+
+        If a long transaction has delayed another project, the next one is admitted after an equally
+        long pause. The other project can then run several short transactions in a row.
+        """
+        lock = self._project_writers.setdefault(REQUESTER.get(), asyncio.Lock())
+        await lock.acquire()
+        try:
             yield
+        finally:
+            if deadline.has_delayed_others and (pause_s := deadline.cpu_s()) > LONG_WRITE_S:
+                asyncio.get_running_loop().call_later(pause_s, lock.release)
+            else:
+                lock.release()
+
+    def _others_wait(self) -> bool:
+        """Return True if another project waits for the write lock in this process."""
+        return any(map(is_tenant, self._writing.waiting_requesters() - {REQUESTER.get()}))
+
+    async def _is_contended(self) -> bool:
+        try:
+            return self._others_wait() or await self._backend.has_waiting_tenant()
+        except (Unavailable, ServerUnavailable, sa.exc.DBAPIError, TimeoutError) as error:
+            log.warning("the waiters for the write lock are unknown: %r", error)
+            return True
 
     async def _run_accounting_hook(
         self, account_hook: AccountingHook, connection: Connection, changes: Changes

@@ -19,6 +19,7 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncConnection, create_async_engine
 
 from core.errors import describe
+from core.fair_lock import is_tenant
 from core.sql.circuit_breaker import CircuitBreaker
 from core.sql.clock import Clock
 from core.sql.connection import (
@@ -48,6 +49,7 @@ LOCK_ATTEMPT_S = 1.0
 STALLED_HOLDER_S = 5.0  # A client that holds the write lock and is silent for this long is evicted.
 
 ADVISORY_LOCK = 0x52_49_4E_47  # Arbitrary application-specific lock ID.
+TENANT_MARK = ADVISORY_LOCK + 1  # Held in shared mode by each write transaction of a tenant.
 LOCK_NOT_AVAILABLE = "55P03"
 SCHEMA_CHANGE = "ringstack schema change"
 SERVER_US = "(extract(epoch from clock_timestamp()) * 1000000)::bigint"
@@ -60,10 +62,18 @@ SERVER_SETTINGS = {
     "tcp_keepalives_count": "3",
 }
 READ_CLOCK = sa.text(f"SELECT {SERVER_US}")
-TAKE_LOCK = sa.text(
-    f"SELECT set_config('lock_timeout', '{LOCK_ATTEMPT_S * 1000:.0f}', true), "
+_LOCK = (
+    f"set_config('lock_timeout', '{LOCK_ATTEMPT_S * 1000:.0f}', true), "
     f"pg_advisory_xact_lock({ADVISORY_LOCK}), set_config('lock_timeout', '0', true), {SERVER_US}"
 )
+TAKE_LOCK = sa.text(f"SELECT {_LOCK}")
+TAKE_LOCK_AS_TENANT = sa.text(f"SELECT pg_advisory_xact_lock_shared({TENANT_MARK}), {_LOCK}")
+HAS_WAITING_TENANT = sa.text(
+    "SELECT count(*) > 0 FROM pg_locks AS mark JOIN pg_locks AS waiter USING (pid) "
+    "WHERE mark.locktype = 'advisory' AND mark.objid::bigint = :mark AND NOT waiter.granted "
+    "AND waiter.locktype = 'advisory' "
+    "AND mark.database = (SELECT oid FROM pg_database WHERE datname = current_database())"
+).bindparams(mark=TENANT_MARK)
 # A migration may run long statements, and imports code between them.
 ALLOW_SCHEMA_CHANGE = sa.text(
     f"SELECT set_config('application_name', '{SCHEMA_CHANGE}', true), "
@@ -241,6 +251,10 @@ class PostgresBackend:
             yield connection
             await connection.commit()
 
+    async def has_waiting_tenant(self) -> bool:
+        async with self.read() as connection:
+            return bool((await connection.execute(HAS_WAITING_TENANT)).scalar_one())
+
     @contextlib.asynccontextmanager
     async def alter(self) -> AsyncIterator[Connection]:
         async with self._connect() as connection:
@@ -287,9 +301,10 @@ class PostgresBackend:
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + wait_s
         connection.limit_s = LOCK_ATTEMPT_S + RESPONSE_S
+        statement = TAKE_LOCK_AS_TENANT if is_tenant() else TAKE_LOCK
         while loop.time() < deadline_s:
             try:
-                self._clock.set((await connection.execute(TAKE_LOCK)).one()[-1])
+                self._clock.set((await connection.execute(statement)).one()[-1])
             except sa.exc.DBAPIError as error:
                 if getattr(error.orig, "sqlstate", None) != LOCK_NOT_AVAILABLE:
                     raise

@@ -22,6 +22,7 @@ from typing import Any, Self
 import sqlalchemy as sa
 
 from core.errors import Corrupt
+from core.fair_scheduler import pause_if_due
 from core.real import thread_cpu_s
 from core.sql.connection import Connection, Parameters, Result, T, database_unavailable
 from core.sql.sqlite_statements import JSON_OPTIONS, Prepared, convert_rows, prepare
@@ -34,6 +35,7 @@ CONNECTION_WAIT_S = 30.0
 CACHED_STATEMENTS = 256
 STATEMENTS_PER_YIELD = 32  # A few milliseconds in total.
 BATCH_ROWS = 200  # Takes about a millisecond for wide rows.
+DECODED_ROWS = 20  # A row can hold megabytes of JSON.
 READ_S = 0.02  # Longest time for which a SELECT may block the event loop.
 PROGRESS_STEPS = 1000  # SQLite VM instructions between clock checks.
 THREAD_STEPS = 50_000  # VM instructions between cancellation checks, each of which needs the GIL.
@@ -152,6 +154,7 @@ class SqliteConnection(Connection):
         self._statement_count += 1
         if self._statement_count % STATEMENTS_PER_YIELD == 0:
             await asyncio.sleep(0)
+        await pause_if_due()
         self.check_open()
         try:
             if prepared.sql.startswith("SELECT"):
@@ -177,7 +180,11 @@ class SqliteConnection(Connection):
             self._read_inline(cursor.execute, prepared.sql, prepared.values[0])
             while True:
                 batch = self._read_inline(cursor.fetchmany, BATCH_ROWS)
-                all_rows += convert_rows(batch, prepared.processors)
+                for start in range(0, len(batch), DECODED_ROWS):
+                    if start:
+                        await pause_if_due()
+                    part = batch[start : start + DECODED_ROWS]
+                    all_rows += convert_rows(part, prepared.processors)
                 if len(batch) < BATCH_ROWS:
                     return Result(_column_names(cursor), all_rows, -1)
                 await asyncio.sleep(0)
@@ -318,6 +325,10 @@ class SqliteBackend:
 
     def write(self) -> AbstractAsyncContextManager[Connection]:
         return self._transaction(write=True)
+
+    async def has_waiting_tenant(self) -> bool:
+        """Return False, because only one process serves tenants."""
+        return False
 
     @contextlib.asynccontextmanager
     async def _transaction(self, *, write: bool) -> AsyncIterator[Connection]:

@@ -255,5 +255,5 @@ def reason_text(reason: str, rule: Rule) -> str:
         return "The metric has no measurements yet, or its resource no longer exists."
     if reason == "Manually set via API":
         return "A user set the state."
-    text = re.sub(rf"\s*{UUID.pattern}", "", reason).rstrip(".")
+    text = re.sub(rf"\s?{UUID.pattern}", "", reason).rstrip(".")
     return f"{text[:1].upper()}{text[1:]}." if text else ""

@@ -34,6 +34,7 @@ ALLOWED_VALUES = {
     "core.http.server.Response",
     "core.http.server.header_text",  # Only decodes a header.
     "core.http.server.is_header_name",  # Only inspects a string.
+    "core.real.sharing_interpreter",  # Only pauses a worker thread, and affects no result.
     "core.sql.paging.Column",
     "core.sql.paging.Page",
     "core.sql.paging.PageRequest",
