@@ -4,17 +4,16 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
+from core.api.body import decode_json
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
 from stackd import admin_rights
+from stackd.adopted_data import adoptable_data, check_resources
 from stackd.db import exports, stacks
 from stackd.fault import TemplateFault
 from stackd.request_bodies import StackBody
-from stackd.restore import SNAPSHOT_KEY
 from stackd.service import Service
 from stackd.tables.documents import ExportedResource, StackExport
 from stackd.tables.resource import ResourceRow, blank_resource
@@ -96,16 +95,15 @@ def merge_adopt_data(body: StackBody) -> tuple[StackBody, JsonObject]:
         return body, {}
     # Try JSON first, because with its files the data may exceed the template size limit.
     try:
-        data = msgspec.json.decode(adopt_data) if isinstance(adopt_data, str) else adopt_data
-    except msgspec.MsgspecError:
+        data = decode_json(adopt_data.encode()) if isinstance(adopt_data, str) else adopt_data
+    except ValueError:
         data = load_document(adopt_data, "adopt_stack_data")
     data = section(data, "adopt_stack_data")
     if not data.get("template"):
         raise TemplateFault("adopt_stack_data has no template")
     resources = section(data.get("resources"), "adopt_stack_data.resources")
     check_limits(resources, "adopt_stack_data")
-    for name, resource in resources.items():
-        section(section(resource, name).get("resource_data"), f"{name}.resource_data")
+    check_resources(resources)
     merged = body.copy()
     for field in DEFINITION_FIELDS:
         if data.get(field):
@@ -131,7 +129,7 @@ async def adopt(db: Connection, service: Service, stack: StackRow, resources: Js
             "physical_id": str(resource.get("resource_id") or NESTED_STACK)[:255],
             "deletion_policy": "Retain",  # Until the physical resource has been found.
             "data": {
-                **_adoptable_data(resource, name),
+                **adoptable_data(resource, name),
                 **({"within": resource["resources"]} if resource.get("resources") else {}),
                 admin_rights.MEMBER_SUPPLIED: not stack["definition"].get("admins"),
             },
@@ -143,12 +141,3 @@ async def adopt(db: Connection, service: Service, stack: StackRow, resources: Js
         or "resources" in section(resource, str(name))
     ]
     await rows.insert_all(db, stacks.RESOURCES, resource_rows)
-
-
-def _adoptable_data(resource: JsonObject, name: str) -> JsonObject:
-    data = section(resource.get("resource_data"), f"{name}.resource_data")
-    return {
-        key: value
-        for key, value in data.items()
-        if key not in {SNAPSHOT_KEY, stacks.UPDATE_REJECTED}
-    }

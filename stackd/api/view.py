@@ -13,6 +13,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Handler
 from core.json_types import JsonObject
 from core.sql import rows
+from stackd.adopted_data import CREDENTIAL_CHARS_MAX, CREDENTIAL_CHARS_MIN
 from stackd.api.hidden_parameters import generated_secrets
 from stackd.db import stacks
 from stackd.db.software_configs import time_text
@@ -41,20 +42,19 @@ async def mask_credentials(service: Service, call: ApiRequest, value: Any) -> An
     project_id, resources = call.identity.project_id, stacks.RESOURCES
     if call.is_allowed("resource:signal", {"project_id": project_id}):
         return value
-    async with service.database.read() as db:
-        generated = masking.SecretMatcher(await generated_secrets(db, project_id))
-    value = await service.offload(masking.masked, value, generated)
     project_stacks = sa.select(stacks.TABLE.c.id).where(stacks.TABLE.c.project_id == project_id)
     is_access_key = (
         resources.c.resolved_type.in_((ACCESS_KEY, SIGNED_URL)),
         resources.c.stack_id.in_(project_stacks),
     )
+    key = resources.c.data["key"].as_string()
+    # An earlier release adopted any value as a key.
+    is_credential = sa.func.length(key).between(CREDENTIAL_CHARS_MIN, CREDENTIAL_CHARS_MAX)
     async with service.database.read() as db:
-        key_data = await rows.fetch_values(db, sa.select(resources.c.data).where(*is_access_key))
-    keys = (re.escape(data["key"]) for data in key_data if data.get("key"))
-    return await service.offload(
-        masking.masked, value, re.compile("|".join((SECRET_PATTERN, *keys)))
-    )
+        keys = await rows.fetch_values(db, sa.select(key).where(*is_access_key, is_credential))
+        generated = await generated_secrets(db, project_id)
+    matcher = masking.SecretMatcher([*map(str, keys), *generated], re.compile(SECRET_PATTERN))
+    return await service.offload(masking.masked, value, matcher)
 
 
 def with_masked_credentials(service: Service, handler: Handler) -> Handler:

@@ -22,6 +22,7 @@ SECTIONS = frozenset(
     | {"encrypted_param_names", "parameter_merge_strategies"}
 )
 REGISTRY_MAX = 1000  # Maximum entries, with the same limit again for per-resource entries.
+PATTERN_CHARS_MAX = 255
 MAPPING_CHAIN_MAX = 10  # Maximum length of a chain of type mappings.
 EVENT_SINKS_MAX = 10
 QUEUE_NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")  # Zaqar's rule.
@@ -52,9 +53,11 @@ class Environment(msgspec.Struct, frozen=True):
         """Return the type or template name that `type_name` maps to for resource `name`.
 
         Raises:
-            TemplateFault: The mapping is circular or its chain is too long.
+            TemplateFault: The mapping is circular, or its chain or the name is too long.
         """
         by_resource = self._by_resource()
+        if by_resource and len(name) > PATTERN_CHARS_MAX:  # Matching takes quadratic time.
+            raise TemplateFault(f"a resource name has more than {PATTERN_CHARS_MAX} characters")
         registries = [
             section(entry, f"resource_registry.resources.{pattern}")
             for pattern, entry in by_resource.items()
@@ -114,8 +117,11 @@ def _setting_values(entry: Mapping[str, Any], key: str) -> list[str]:
 
 
 def _check_resources(by_resource: Mapping[str, Any]) -> None:
-    """Raise TemplateFault for an unknown hook or restricted action, at any depth."""
+    """Raise TemplateFault for a long pattern, or an unknown hook or action, at any depth."""
     for name, entry in by_resource.items():
+        if len(str(name)) > PATTERN_CHARS_MAX:  # Each pattern is compiled and cached.
+            text = f"a resource name or pattern has more than {PATTERN_CHARS_MAX} characters"
+            raise TemplateFault(text, "resource_registry.resources", kind="InvalidEnvironment")
         if not isinstance(entry, dict):
             continue
         for key, allowed in RESOURCE_SETTINGS.items():

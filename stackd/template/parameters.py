@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from core.api.body import decode_json
 from stackd.cloudformation.template import AWS_VERSION_KEY, VERSIONS
 from stackd.fault import TemplateFault
 from stackd.template.hot import Template, did_you_mean, section
@@ -212,8 +213,8 @@ def _convert_type(kind: str, value: Any, path: str, *, is_hidden: bool = False) 
             return [item.strip() for item in str(value).split(",")] if str(value) else []
     if isinstance(value, str) and value:  # An empty string is left unchanged.
         try:
-            return msgspec.json.decode(value)
-        except msgspec.MsgspecError:
+            return decode_json(value.encode())
+        except ValueError:
             raise TemplateFault("the value must be valid JSON", path) from None
     return value
 

@@ -9,16 +9,14 @@ from __future__ import annotations
 import re
 from typing import Any
 
-import re2
-
+from core.linear_regex import compile_linear
 from stackd.fault import TemplateFault
 
-COMPILED_BYTES_MAX = 1 << 20
 LOOKAHEAD_PREFIXES = ("?=", "?!")
 # Length limit for a pattern with lookahead, which is scanned several times.
 LOOKAHEAD_CHARS_MAX = 500
-# An escape, a character class or one character.
-TOKEN = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|.", re.DOTALL)
+# An escape, a character class (even without its end, for linear time) or one character.
+TOKEN = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]?|.", re.DOTALL)
 ESCAPE = re.compile(r"\\(?:u([0-9a-fA-F]{4})|.)", re.DOTALL)
 DEPTH_MAX = 5  # Maximum nesting of groups around a lookahead.
 QUANTIFIERS = ("*", "+", "?", "{")
@@ -48,13 +46,10 @@ def _escaped(match: re.Match[str]) -> str:
 
 
 def _compiled(pattern: str, path: str) -> Any:
-    options = re2.Options()
-    options.log_errors, options.max_mem = False, COMPILED_BYTES_MAX
     try:
-        return re2.compile(ESCAPE.sub(_escaped, pattern), options)
-    except re2.error as error:
-        detail = error.args[0].decode() if isinstance(error.args[0], bytes) else str(error)
-        text = f"the pattern {pattern[:80]} is invalid or unsupported: {detail[:100]}"
+        return compile_linear(ESCAPE.sub(_escaped, pattern))
+    except ValueError as error:
+        text = f"the pattern {pattern[:80]} is invalid or unsupported: {error}"
         raise TemplateFault(text, path) from None
 
 

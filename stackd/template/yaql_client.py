@@ -32,6 +32,11 @@ class _Process:
         self._lock = threading.Lock()
         self._child: subprocess.Popen[bytes] | None = None
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether another thread's request is in progress."""
+        return self._lock.locked()
+
     def request(self, line: bytes) -> tuple[bytes, float]:
         """Send a request line and return the response and the CPU seconds used.
 
@@ -69,8 +74,10 @@ class _Process:
                 running.kill()
 
 
-PROCESS = _Process()
+# One for each thread that evaluates templates, so that a slow expression delays no other project.
+PROCESS, SECOND_PROCESS = _Process(), _Process()
 atexit.register(PROCESS.close)
+atexit.register(SECOND_PROCESS.close)
 
 
 class YaqlEvaluator:
@@ -99,7 +106,8 @@ class YaqlEvaluator:
         key = json.dumps(request)
         if key not in self._responses and self._left_s > 0:
             line = json.dumps({**request, "left_s": max(self._left_s, 0.001)})
-            self._responses[key], used_s = PROCESS.request(f"{line}\n".encode())
+            process = SECOND_PROCESS if PROCESS.is_busy else PROCESS
+            self._responses[key], used_s = process.request(f"{line}\n".encode())
             self._left_s -= used_s
         try:
             response = json.loads(self._responses.get(key, b""))
