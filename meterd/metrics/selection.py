@@ -26,6 +26,7 @@ from meterd.tables.metric import ArchivePolicyRow, MetricRow, ResourceRow, Resou
 RESOURCES = tables.resource
 RESOURCES_MAX = METRICS_MAX = 2000
 GROUPS_MAX = 1000
+NAMES_PER_TURN = 200  # Matching a long name takes up to 0.1 ms.
 PATTERNS_MAX = 50
 SEARCH_ONLY_FIELDS = frozenset({"lifespan", "revision"})  # Not included in responses.
 
@@ -124,11 +125,12 @@ async def referenced_metrics(
     metrics_by_resource = await metrics.of_resources(db, (row["id"] for row in resource_rows))
     all_metrics = [metric for owned in metrics_by_resource.values() for metric in owned]
     policies = await metrics.policies_of(db, all_metrics)
-    names = {metric_row["name"] or "" for metric_row in all_metrics}
-    names_by_pattern: dict[str, frozenset[str]] = {}
-    for pattern, _ in references:
-        names_by_pattern[pattern] = frozenset(filter_names(names, pattern))
-        await asyncio.sleep(0)
+    names = list({metric_row["name"] or "" for metric_row in all_metrics})
+    names_by_pattern: dict[str, set[str]] = {pattern: set() for pattern, _ in references}
+    for pattern, matching in names_by_pattern.items():
+        for start in range(0, len(names), NAMES_PER_TURN):
+            matching.update(filter_names(names[start : start + NAMES_PER_TURN], pattern))
+            await asyncio.sleep(0)
     return {
         row["id"]: [
             ReferencedMetric(metric, policies[metric["archive_policy_name"]], (name, method), row)

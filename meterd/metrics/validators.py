@@ -16,6 +16,7 @@ from uuid import UUID
 
 import msgspec
 
+from core.api.body import VALUES_MAX, has_too_many_values
 from core.api.call import ApiRequest
 from core.api.fault import Fault
 from meterd.metrics.fault import InputFault, MetricFault, invalid_value
@@ -38,6 +39,8 @@ def body_of(call: ApiRequest, kind: str = JSON_TYPE) -> Any:
     media_type = (call.request.header("content-type") or "").partition(";")[0].strip().lower()
     if media_type != kind:
         raise Fault(415, f"Unsupported Media Type: {kind} is expected.")
+    if has_too_many_values(call.raw):
+        raise Fault(413, f"A request body may have at most {VALUES_MAX} values.")
     try:
         return msgspec.json.decode(call.raw)
     except (msgspec.DecodeError, RecursionError) as error:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-import re2
-
+from core.linear_regex import compile_linear
 from meterd.promql.errors import BAD_DATA, QueryError
 
 
@@ -13,11 +12,9 @@ def compile_pattern(text: str) -> Any:
     """Compile a regular expression that is anchored at both ends.
 
     Raises:
-        QueryError: The expression is invalid.
+        QueryError: The expression is invalid or too complex.
     """
-    options = re2.Options()
-    options.log_errors = False
     try:
-        return re2.compile(f"^(?s:{text})$", options)
-    except re2.error as error:
+        return compile_linear(f"^(?s:{text})$")
+    except ValueError as error:
         raise QueryError(f"invalid regular expression: {error}", BAD_DATA) from None

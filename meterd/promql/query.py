@@ -13,7 +13,9 @@ from typing import Any, NamedTuple
 
 import promql_parser as parser
 
+from core.linear_regex import COST_US_MAX, TOO_COMPLEX, cost_us
 from meterd.promql.errors import QueryError
+from meterd.promql.pattern import compile_pattern
 from meterd.promql.vector import NAME
 
 QUERY_CHARS_MAX = 16_384
@@ -23,8 +25,11 @@ DEPTH_MAX = 50  # Maximum nesting of parentheses.
 OPERATORS_MAX = 1000
 LEVELS_MAX = 100  # Maximum nesting of expressions.
 TIME_MS_MAX = 1 << 53
+# For all regular expressions of a query. At worst, each byte of a label runs every instruction.
+INSTRUCTIONS_MAX = 10_000
+# A string or a comment. Matching a string without an end keeps the time linear.
 STRING_OR_COMMENT = re.compile(
-    r"""\"(?:[^\\"]|\\.)*\"|'(?:[^\\']|\\.)*'|`[^`]*`|\#[^\n]*""", re.DOTALL
+    r"""("(?:[^\\"]|\\.)*"?|'(?:[^\\']|\\.)*'?|`[^`]*`?|\#[^\r\n]*)""", re.DOTALL
 )
 OPERATOR = re.compile(r"[-+*/%^<>=!~]|\b(?:and|or|unless|atan2)\b", re.IGNORECASE)
 SUBQUERY_STEP_MS = 60_000  # Default subquery step, as in Prometheus.
@@ -75,19 +80,48 @@ def parse_query(text: str) -> Any:
     """
     if len(text) > QUERY_CHARS_MAX:
         raise QueryError(f"a query can have at most {QUERY_CHARS_MAX} characters", "bad_data")
-    stripped = STRING_OR_COMMENT.sub(
-        '""', text
-    )  # Ignore parentheses and operators in strings and comments.
+    text = _with_encoded_patterns(text)
+    stripped = STRING_OR_COMMENT.sub('""', text)  # Ignore parentheses and operators in strings.
     if _depth(stripped) > DEPTH_MAX:
         raise QueryError(f"a query can have at most {DEPTH_MAX} levels of nesting", "bad_data")
     if sum(1 for _ in OPERATOR.finditer(stripped)) > OPERATORS_MAX:
         raise QueryError(f"a query can have at most {OPERATORS_MAX} operator symbols", "bad_data")
-    try:
-        root = parser.parse(text)
-    except ValueError as error:
-        raise QueryError(f'invalid parameter "query": {error}', "bad_data") from None
+    root = _parse(text)
     _check_limits(root)
     return root
+
+
+def _parse(text: str) -> Any:
+    try:
+        return parser.parse(text)
+    except ValueError as error:
+        raise QueryError(f'invalid parameter "query": {error}', "bad_data") from None
+
+
+def _with_encoded_patterns(text: str) -> str:
+    """Remove a query's comments, and encode the regular expressions of its matchers in hexadecimal.
+
+    The parser compiles each of them with its own engine, which can hold the interpreter lock for a
+    minute. An encoded pattern is a plain word. It ends with `|` if the original matches the empty
+    string, because the parser rejects a selector that has only such matchers.
+    """
+    parts, follows_tilde = STRING_OR_COMMENT.split(text), False
+    spent_us = instructions = 0
+    for position, part in enumerate(parts):
+        if position % 2 == 0:
+            follows_tilde = part.rstrip().endswith("~") if part.strip() else follows_tilde
+        elif part.startswith("#"):
+            parts[position] = " "
+        else:
+            value = _parse(part).val  # This also rejects a string without an end.
+            if follows_tilde:
+                spent_us += cost_us(value)
+                pattern = compile_pattern(value)
+                instructions += pattern.programsize
+                if spent_us > COST_US_MAX or instructions > INSTRUCTIONS_MAX:
+                    raise QueryError(f"invalid regular expression: {TOO_COMPLEX}", "bad_data")
+                parts[position] = f'"{value.encode().hex()}{"|" if pattern.match("") else ""}"'
+    return "".join(parts)
 
 
 def _depth(text: str) -> int:
@@ -148,15 +182,15 @@ def selector_of(node: Any) -> Selector:
     """
     if node.matchers.or_matchers:
         raise QueryError("`or` between matchers is not supported", "bad_data")
-    matchers = [
-        Matcher(matcher.name, _operator_symbol(matcher.op), matcher.value)
-        for matcher in node.matchers.matchers
-    ]
+    matchers = [_decoded_matcher(matcher) for matcher in node.matchers.matchers]
     return ((Matcher(NAME, "=", node.name),) if node.name else ()) + tuple(matchers)
 
 
-def _operator_symbol(operator: Any) -> str:
-    return next(sign for match_op, sign in MATCH_OPERATORS if match_op == operator)
+def _decoded_matcher(matcher: Any) -> Matcher:
+    sign = next(sign for match_op, sign in MATCH_OPERATORS if match_op == matcher.op)
+    if sign.endswith("~"):
+        return Matcher(matcher.name, sign, bytes.fromhex(matcher.value.rstrip("|")).decode())
+    return Matcher(matcher.name, sign, matcher.value)
 
 
 def fixed_ms(node: Any, start_ms: int, end_ms: int) -> int | None:
