@@ -14,7 +14,9 @@ from core.api.context import RequestContext
 from core.api.in_process_client import error_of
 from core.api.query_protocol import FORM, QueryFault
 from core.errors import Forbidden, OverQuota, Refused
+from core.fair_scheduler import pause_if_due
 from core.json_types import JsonObject
+from core.sql.deadline import TOO_LONG
 from ec2d import client_tokens
 from ec2d.actions.base import Ec2Request
 from ec2d.actions.instance_profiles import may_pass_role
@@ -33,6 +35,7 @@ GENERIC_CODES = {
     "NotFound": "InvalidParameterValue",
     "Conflict": "IncorrectState",
     "Refused": "InvalidParameterValue",
+    TOO_LONG: "InvalidRequest",
 }
 
 
@@ -90,7 +93,11 @@ async def _run_handler(name: str, request: Ec2Request) -> str:
     result = await ACTIONS[name].handler(request)
     if created := _ids_in(result):
         request.call.request.context[audit.RESOURCE_ID] = ",".join(created[: audit.IDS_MAX])
-    return result_elements(service_model(), name, result)
+    parts = []
+    for part in result_elements(service_model(), name, result):
+        parts.append(part)
+        await pause_if_due()
+    return "".join(parts)
 
 
 def _ids_in(value: Any, depth: int = 2) -> list[str]:

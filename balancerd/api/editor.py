@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 from balancerd.api import checks
 from balancerd.api.faults import invalid, missing
@@ -46,6 +46,19 @@ CREATIONS_MAX = 1200  # In one request, which holds the database's write lock.
 SERVERS_MAX, CERTIFICATES_MAX = 2000, 100
 
 
+def _kinds_in(kind: Kind, values: Row) -> Iterator[str]:
+    """Yield the type of each resource that a body creates. A pool's name alone is a reference."""
+    yield kind.name
+    pools = [*(values.get("pools") or ()), values.get("default_pool"), values.get("redirect_pool")]
+    for pool in pools:
+        if pool and {name for name in pool if pool[name] is not None} != {"name"}:
+            yield from _kinds_in(POOL, pool)
+    for child in CHILDREN.get(kind, ()):
+        items = [values[child.key]] if values.get(child.key) else values.get(child.plural) or ()
+        for item in () if child is POOL else items:
+            yield from _kinds_in(child, item)
+
+
 class Editor:
     """Validates and writes one request's changes, and marks the affected rows as pending.
 
@@ -66,6 +79,7 @@ class Editor:
         self._balancer: Row = {}
         self._creations = 0
         self._endpoints: set[tuple[str, object]] = set()  # Each member's pool ID and endpoint.
+        self._rule_counts = Counter[str]()  # By policy ID.
         self._moved: dict[str, Row] = {}  # The policies whose new position is not stored yet.
 
     async def load(self, balancer_id: str, target: Kind) -> None:
@@ -76,12 +90,18 @@ class Editor:
             self._rows[kind] = {row["id"]: row for row in stored}
         self._balancer = self._rows[BALANCER][balancer_id]
         self._endpoints = {(row["pool_id"], _endpoint(row)) for row in self.select(MEMBER)}
+        self._rule_counts = Counter(row["l7policy_id"] for row in self.select(L7RULE))
         if (status := self._balancer["provisioning_status"]) in PENDING:
             raise conflict(
                 f"Invalid state {status} of loadbalancer resource {balancer_id}"
                 if target is BALANCER
                 else f"Load Balancer {balancer_id} is immutable and cannot be updated."
             )
+
+    async def check_quotas(self, project_id: str, kind: Kind, values: Row) -> None:
+        """Reject a body whose nested resources exceed a quota, before the first one is created."""
+        if (counts := Counter(_kinds_in(kind, values))).total() > 1:
+            await QUOTA.check(self._db, project_id, counts)
 
     async def finish(self) -> None:
         """Check the limits and quotas, and start the change on the load balancer's host."""
@@ -225,6 +245,9 @@ class Editor:
         current = {_endpoint(row): row for row in self.select(MEMBER, pool_id=pool_id)}
         if len({_endpoint(values) for values in members}) < len(members):
             raise invalid("Two members have the same address and protocol_port.")
+        added = sum(_endpoint(values) not in current for values in members)
+        growth = added if keep_others else len(members) - len(current)
+        await QUOTA.check(self._db, self._balancer["project_id"], {MEMBER.name: growth})
         for values in members:
             if (row := current.pop(_endpoint(values), None)) is None:
                 await self.create(MEMBER, values | {"pool_id": pool_id})
@@ -245,11 +268,10 @@ class Editor:
             )
         if kind is MONITOR and self.select(MONITOR, pool_id=row["pool_id"]):
             raise conflict("This pool already has a health monitor")
-        if (
-            kind is L7RULE
-            and len(self.select(L7RULE, l7policy_id=row["l7policy_id"])) >= RULES_PER_POLICY_MAX
-        ):
-            raise conflict(f"Too many rules on L7 policy {row['l7policy_id']}")
+        if kind is L7RULE:
+            self._rule_counts[row["l7policy_id"]] += 1
+            if self._rule_counts[row["l7policy_id"]] > RULES_PER_POLICY_MAX:
+                raise conflict(f"Too many rules on L7 policy {row['l7policy_id']}")
         if kind is MEMBER:
             if (key := (row["pool_id"], _endpoint(row))) in self._endpoints:
                 raise conflict(

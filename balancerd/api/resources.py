@@ -133,6 +133,7 @@ class Resources(Component[Service]):
             )
             if kind is not BALANCER:
                 await editor.load(_balancer_id(parent), kind)
+            await editor.check_quotas(parent["project_id"], kind, values)
             row = await editor.create(kind, values)
             await editor.finish()
             view = await self._view(db, row["id"])

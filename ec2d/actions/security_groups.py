@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
 
 from core.errors import NotFound, Refused
@@ -190,11 +191,23 @@ def _cidr(ipv4: str | None, ipv6: str | None) -> str:
     return cidr
 
 
-async def _rule_of(request: Ec2Request, group: JsonObject, rule_id: str) -> JsonObject:
-    rule = await resources.fetch(request.cloud, RULE, rule_id)
-    if rule["security_group_id"] != group["id"]:
-        raise RULE.not_found(rule_id)
-    return rule
+async def _rules_of(
+    request: Ec2Request, group: JsonObject, rule_ids: list[str]
+) -> list[JsonObject]:
+    """Return a group's rules by ID. Raises Refused if one is missing or is named twice."""
+    modified = await ids.modified_rules(request.cloud) if rule_ids else {}
+    rules: dict[str, JsonObject] = {}
+    for rule_id in rule_ids:
+        rule = await resources.fetch(request.cloud, RULE, modified.get(rule_id, rule_id))
+        if rule["security_group_id"] != group["id"]:
+            raise RULE.not_found(rule_id)
+        if rules.setdefault(rule["id"], rule) is not rule:
+            raise Refused("InvalidParameterValue", f"The rule {rule_id} is specified twice.")
+    return list(rules.values())
+
+
+def _rule_ids(entries: Iterable[JsonObject]) -> list[str]:
+    return [entry.get("SecurityGroupRuleId", "") for entry in entries]
 
 
 async def _matching_rules(
@@ -212,7 +225,9 @@ async def _matching_rules(
 async def authorize(direction: str, request: Ec2Request) -> JsonObject:
     """Add rules to a group."""
     cloud, group, views = request.cloud, await _group(request), []
-    for allowed, description in await _requested(request, group, direction):
+    requested = await _requested(request, group, direction)
+    await security_groups.check_rule_quota(cloud, len(requested))
+    for allowed, description in requested:
         rule = await security_groups.add_rule(cloud, group["id"], allowed, description)
         await tags.set_tags(cloud, RULE, rule, request.tags_for(RULE))
         views.append(_rule_view(request, rule, await records.get(cloud, RULE, rule["id"])))
@@ -223,7 +238,7 @@ async def revoke(direction: str, request: Ec2Request) -> JsonObject:
     """Remove rules from a group, by ID or by permission."""
     group = await _group(request)
     rule_ids = dict.fromkeys(request.parameters.get("SecurityGroupRuleIds", ()))
-    rules = [await _rule_of(request, group, rule_id) for rule_id in rule_ids]
+    rules = await _rules_of(request, group, list(rule_ids))
     if not rules or any(map(request.parameters.get, ("IpPermissions", *SHORTHAND.split()))):
         rules += [rule for rule, _ in await _matching_rules(request, group, direction)]
     for rule in rules:
@@ -236,13 +251,9 @@ async def revoke(direction: str, request: Ec2Request) -> JsonObject:
 async def update_descriptions(direction: str, request: Ec2Request) -> JsonObject:
     """Set or remove the descriptions of rules."""
     cloud, group = request.cloud, await _group(request)
-    changes = [
-        (
-            await _rule_of(request, group, each.get("SecurityGroupRuleId", "")),
-            each.get("Description"),
-        )
-        for each in request.parameters.get("SecurityGroupRuleDescriptions", ())
-    ]
+    entries = request.parameters.get("SecurityGroupRuleDescriptions", ())
+    rules = await _rules_of(request, group, _rule_ids(entries))
+    changes = [(rule, each.get("Description")) for rule, each in zip(rules, entries, strict=True)]
     if not changes or "IpPermissions" in request.parameters:
         changes += await _matching_rules(request, group, direction)
     for rule, description in changes:
@@ -255,8 +266,9 @@ async def update_descriptions(direction: str, request: Ec2Request) -> JsonObject
 async def modify_security_group_rules(request: Ec2Request) -> JsonObject:
     """Change rules, which keep their IDs."""
     cloud, group = request.cloud, await _group(request)
-    for change in request.required("SecurityGroupRules"):
-        rule = await _rule_of(request, group, change.get("SecurityGroupRuleId", ""))
+    changes = request.required("SecurityGroupRules")
+    rules = await _rules_of(request, group, _rule_ids(changes))
+    for rule, change in zip(rules, changes, strict=True):
         values = change.get("SecurityGroupRule", {})
         if peer_id := values.get("ReferencedGroupId"):
             peer = (await resources.fetch(cloud, GROUP, peer_id))["id"]

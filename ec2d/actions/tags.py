@@ -20,7 +20,7 @@ FILTERS: dict[str, FilterSource] = {
 
 async def _edit(request: Ec2Request, edit: Callable[[dict[str, str]], dict[str, str]]) -> None:
     cloud = request.cloud
-    for resource_id in request.required("Resources"):
+    for resource_id in dict.fromkeys(request.required("Resources")):
         kind, resource = await resources.fetch_any(cloud, resource_id)
         if kind is ids.INSTANCE:
             await resources.check_changeable(cloud, resource["id"])

@@ -134,14 +134,22 @@ async def resolve(cloud: Cloud, kind: Kind, resource_id: str) -> str:
             matches = await rows.fetch_values(
                 db, sa.select(native_id).where(native_id.between(first, last))
             )
-        if not matches and kind is SECURITY_GROUP_RULE:  # A modified rule keeps its first EC2 ID.
-            rules = await rows.filter_by(
-                db, tables.record, project_id=cloud.project_id, kind=kind.name
-            )
-            matches = [rule["id"] for rule in rules if rule["data"].get("ec2_id") == resource_id]
+    if not matches and kind is SECURITY_GROUP_RULE:  # A modified rule keeps its first EC2 ID.
+        uuid = (await modified_rules(cloud)).get(resource_id)
+        matches = [uuid] if uuid else []
     if len(matches) != 1:
         raise kind.not_found(resource_id)
     return str(matches[0])
+
+
+async def modified_rules(cloud: Cloud) -> dict[str, str]:
+    """Return the UUIDs of the project's modified security group rules, by their first EC2 IDs."""
+    record = tables.record.c
+    statement = sa.select(record.data["ec2_id"].as_string(), record.id).where(
+        record.project_id == cloud.project_id, record.kind == SECURITY_GROUP_RULE.name
+    )
+    async with cloud.service.database.read() as db:
+        return {ec2_id: uuid for ec2_id, uuid in await db.execute(statement) if ec2_id}
 
 
 async def resolve_reference(cloud: Cloud, kind: Kind, reference: str) -> str:

@@ -18,6 +18,7 @@ from core.json_types import JsonObject
 from ec2d.mapping import ids, records, resources, vpcs
 from ec2d.mapping.cloud import Cloud
 from ec2d.mapping.tags import set_tags
+from networkd.db import quotas
 from networkd.protocols import number_of
 
 GROUP, RULE = ids.SECURITY_GROUP, ids.SECURITY_GROUP_RULE
@@ -113,6 +114,16 @@ def native_rule(allowed: Permission) -> JsonObject:
         "port_range_max": None if high == -1 else high,
         "remote_ip_prefix" if "/" in allowed.peer else "remote_group_id": allowed.peer,
     }
+
+
+async def check_rule_quota(cloud: Cloud, count: int) -> None:
+    """Raise Refused unless the project may add `count` rules, before the first one is added."""
+    if count > 1:  # Adding a single rule checks the quota itself.
+        async with cloud.service.database.read() as db:
+            try:
+                await quotas.check(db, cloud.project_id, RULE.key, count)
+            except Refused as error:
+                raise Refused("RulesPerSecurityGroupLimitExceeded", error.message) from None
 
 
 async def add_rule(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from core.api.fault import Fault
@@ -33,13 +33,23 @@ RENAMED_ERRORS = {
 }
 
 
-def result_elements(model: Model, action: str, result: Mapping[str, Any] | None) -> str:
-    """Return the XML elements of a result, whose keys are boto3's member names.
+def result_elements(model: Model, action: str, result: Mapping[str, Any] | None) -> Iterator[str]:
+    """Yield the XML of a result, whose keys are boto3's member names, one list item at a time.
 
     None is omitted. A timestamp is microseconds or ISO 8601 text, and a blob is bytes.
     """
     output = model.operations[action].output
-    return element("return", True) if output is None else _members(model, output, result or {})
+    if output is None:
+        yield element("return", True)
+        return
+    for name, value in (result or {}).items():
+        member = model.shapes[output.shape].members[name]
+        if value is None or (item_member := model.shapes[member.shape].member) is None:
+            yield _element(model, name, member, value)
+        else:
+            yield f"<{member.location_name or name}>"
+            yield from (_element(model, "member", item_member, item) for item in value)
+            yield f"</{member.location_name or name}>"
 
 
 def _members(model: Model, structure: Member, values: Mapping[str, Any]) -> str:

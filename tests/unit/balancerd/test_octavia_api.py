@@ -20,6 +20,7 @@ from balancerd.tables import metadata, tree
 from core.sql import rows
 from tests.support.api_fuzzer import ApiFuzzer
 from tests.support.balancer_harness import BalancerHarness
+from tests.support.databases import recorded_statements
 from tests.support.network_harness import PROJECTS, Item
 
 POOL = {"protocol": "HTTP", "lb_algorithm": "ROUND_ROBIN"}
@@ -194,6 +195,17 @@ def test_batch_update_and_quotas(site: BalancerHarness) -> None:
     site.network.run(delete_project())
     site.settle()
     assert row_count(site) == 0
+
+
+def test_quotas_are_checked_before_the_first_write(site: BalancerHarness) -> None:
+    members = paths_of(site.balancer(**POPULATED))["pool"] + "/members"
+    site.change("PUT", f"quotas/{PROJECTS['demo']}", {"quota": {"member": 3}}, who="admin")
+    creation = {"loadbalancer": {"vip_subnet_id": site.subnet["id"], **POPULATED}}
+    batch = {"members": [{"address": "10.0.0.12", "protocol_port": port} for port in range(1, 5)]}
+    with recorded_statements() as statements:
+        assert site.call("POST", "loadbalancers", creation).status == 403
+        assert site.call("PUT", members, batch).status == 403
+    assert {sql.split()[0] for sql, _ in statements} == {"SELECT"}
 
 
 def test_policy_positions_and_paging(site: BalancerHarness) -> None:
