@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from core.api.body import has_too_many_values
 from proxy.large_objects import Segment
 from proxy.swift import ranges
 from proxy.swift.condition import plain_etag
@@ -20,6 +21,7 @@ from proxy.swift.errors import SwiftError
 from proxy.swift.info import MANIFEST_SEGMENTS_MAX
 
 PATH_KEYS = frozenset({"path", "etag", "size_bytes", "range"})
+ITEMS_MAX = 2 * MANIFEST_SEGMENTS_MAX + 1  # Allows inline data around every object.
 DATA_KEYS = frozenset({"data"})
 
 
@@ -48,12 +50,17 @@ def parse(body: bytes, manifest_location: tuple[str, str]) -> list[ManifestItem]
     Raises:
         SwiftError: 400 for an invalid manifest, or 413 for too many segments.
     """
+    too_many = SwiftError(413, f"Number of segments must be <= {ITEMS_MAX}")
+    if has_too_many_values(body):
+        raise too_many
     try:
         items = msgspec.json.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         raise SwiftError(400, "Manifest must be valid JSON.\n") from None
     if not isinstance(items, list):
         raise SwiftError(400, "Manifest must be a list.\n")
+    if len(items) > ITEMS_MAX:
+        raise too_many
     parsed_items: list[ManifestItem] = []
     problems: list[str] = []
     for index, item in enumerate(items):

@@ -11,6 +11,7 @@ import asyncio
 import base64
 from collections.abc import AsyncIterator, Sequence
 
+from core.cooperative_yield import iterate_cooperatively
 from core.errors import NotFound, RingstackError
 from core.http.server import Response
 from proxy.large_objects import (
@@ -45,6 +46,7 @@ from store.record import BodyDigest, Draft, ObjectName, StoredObject
 
 CONCURRENCY = 16
 # The largest size that clients can represent. Nested manifests could exceed it.
+ITEMS_PER_TURN = 200
 SIZE_MAX = (1 << 63) - 1
 
 
@@ -155,7 +157,7 @@ async def resolve_segments(
     objects_by_path = dict(zip(paths, await asyncio.gather(*map(read_segment, paths)), strict=True))
     segments: list[Segment] = []
     problems: list[tuple[str, str]] = []
-    for index, item in enumerate(items):
+    async for index, item in iterate_cooperatively(enumerate(items), ITEMS_PER_TURN):
         if not item.path:
             segments.append(Segment(data=base64.b64encode(item.data).decode()))
             continue

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from core.api.body import has_too_many_values
 from core.api.query_protocol import COMMON_PARAMETER, QueryFault, Repeated
 from core.errors import RingstackError
 from core.http.message import Request, Response
@@ -131,6 +132,8 @@ def invalid_parameter(name: str, value: object, reason: str) -> QueryFault:
 def parse_request(request: Request, body: bytes) -> tuple[str, Parameters]:
     """Return a request's action and parameters, or raise QueryFault."""
     if (target := request.headers.get(TARGET_HEADER)) is not None:
+        if has_too_many_values(body):
+            raise QueryFault("SerializationException", "The request body has too many values.")
         try:
             values = msgspec.json.decode(body or b"{}", type=dict)
         except (ValueError, msgspec.DecodeError, RecursionError):

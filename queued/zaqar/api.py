@@ -20,6 +20,7 @@ from core.api.fault import JSON, Fault, unauthorized
 from core.api.route import OWN, PUBLIC, Route, RouteTable, decode_segment
 from core.auth.access_rules import permits
 from core.auth.key_scope import STACK_USER_ROLE
+from core.cooperative_yield import yield_to_others
 from core.errors import Corrupt, Forbidden, NotFound, OverQuota, Refused, Unavailable
 from core.http.message import Request, Response, with_retry_after
 from core.observability import audit, request_scope
@@ -392,6 +393,8 @@ def _grant_of(request: Request, project_id: str) -> signed_urls.Grant:
 async def _respond(project: Project, reply: Reply) -> Response:
     """Add the message bodies to a reply, and run its final operation."""
     document = reply.document
+    for _ in reply.search:
+        await yield_to_others()
     if document is not None and reply.messages:
         payloads = await project.payloads(reply.messages)
         rendered = [

@@ -5,7 +5,7 @@ Error titles and descriptions are those of Zaqar.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, NamedTuple
@@ -67,6 +67,8 @@ class Reply(NamedTuple):
             `document["messages"]`, or to the whole document if it has no such key.
         finish: An operation that runs after the bodies have been read. It gets the messages
             whose bodies were readable.
+        search: Slow work that completes the `document` after the transaction. Other requests run
+            between its items.
     """
 
     status: int
@@ -74,6 +76,7 @@ class Reply(NamedTuple):
     location: str = ""
     messages: Sequence[Message] = ()
     finish: Callable[[Transaction, list[Message]], None] | None = None
+    search: Iterable[None] = ()
 
 
 @dataclass

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import islice
 
 import msgspec
@@ -16,26 +17,34 @@ from queued.zaqar.call import Call, JsonObject, Reply, ZaqarError, forbidden, in
 PATCH_TYPE = "application/openstack-messaging-v2.0-json-patch"
 _LISTING_OPTIONS = frozenset({"marker", "limit", "detailed", "name", "with_count"})
 _PURGEABLE = ["messages", "subscriptions"]
+_SLICE_CHARS = 64 * 1024  # Metadata that a listing decodes at a time, in about two milliseconds.
 
 
 def list_queues(transaction: Transaction, call: Call) -> Reply:
     """List queues. `name` matches a substring, and any unknown parameter matches metadata."""
     limit, is_detailed = call.limit(), call.flag("detailed")
     filters = {key: call.text(key) for key in call.query.keys() - _LISTING_OPTIONS}
-    matching = (
-        queue
-        for queue in queues.listing(transaction, after=call.text("marker"))
-        if call.text("name") in queue.name and (not filters or _has_metadata(queue, filters))
-    )
-    page = []
-    for queue in islice(matching, limit):
-        item: JsonObject = {"name": queue.name, "href": f"/v2/queues/{queue.name}"}
-        if is_detailed:
-            item["metadata"] = metadata.render(queue)
-        page.append(item)
-    links = call.next_links(page[-1]["name"] if page else "")
+    listed = queues.listing(transaction, after=call.text("marker"))
+    named = (queue for queue in listed if call.text("name") in queue.name)
+    candidates = list(islice(named, None if filters else limit))
+    page: list[JsonObject] = []
     count = {"count": queues.count(transaction)} if call.flag("with_count") else {}
-    return Reply(200, {"queues": page, "links": links, **count})
+    document: JsonObject = {"queues": page, "links": [], **count}
+
+    def search() -> Iterator[None]:
+        decoded_chars = 0
+        for queue in candidates:
+            if not filters or _has_metadata(queue, filters):
+                details = {"metadata": metadata.render(queue)} if is_detailed else {}
+                page.append({"name": queue.name, "href": f"/v2/queues/{queue.name}", **details})
+            if len(page) == limit:
+                break
+            if (decoded_chars := decoded_chars + len(queue.metadata)) > _SLICE_CHARS:
+                decoded_chars = 0
+                yield
+        document["links"] = call.next_links(page[-1]["name"] if page else "")
+
+    return Reply(200, document, search=search())
 
 
 def _has_metadata(queue: Queue, filters: dict[str, str]) -> bool:
