@@ -304,6 +304,10 @@ TARGETS = {
         "The example service, and disabled services on a joining node",
         "system/test_example_service.py system/test_optional_services.py",
     ),
+    "fairness": Target(
+        "Another project's latency during the largest requests of each API",
+        "security/test_largest_requests.py",
+    ),
     "backup": Target("Backup and restore of real clouds", "operations/test_backup.py"),
     "upgrade": Target("Upgrades and rollbacks of real clouds", "operations/test_upgrade.py"),
     "monitoring": Target(

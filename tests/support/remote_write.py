@@ -24,7 +24,7 @@ def _field(number: int, content: bytes) -> bytes:
 
 def encode_series(series: Iterable[tuple[Mapping[str, str], Sequence[Sample]]]) -> bytes:
     """Return a compressed `remote_write` request body."""
-    message = b""
+    message = bytearray()
     for labels, samples in series:
         encoded_series = b"".join(
             _field(1, _field(1, name.encode()) + _field(2, value.encode()))
