@@ -23,6 +23,7 @@ SECTIONS = frozenset(
 )
 REGISTRY_MAX = 1000  # Maximum entries, with the same limit again for per-resource entries.
 PATTERN_CHARS_MAX = 255
+WILDCARD_CHARS_MAX = 10_000  # Matching them against one name takes up to 10 ms.
 MAPPING_CHAIN_MAX = 10  # Maximum length of a chain of type mappings.
 EVENT_SINKS_MAX = 10
 QUEUE_NAME = re.compile(r"[A-Za-z0-9_.-]{1,64}")  # Zaqar's rule.
@@ -118,6 +119,9 @@ def _setting_values(entry: Mapping[str, Any], key: str) -> list[str]:
 
 def _check_resources(by_resource: Mapping[str, Any]) -> None:
     """Raise TemplateFault for a long pattern, or an unknown hook or action, at any depth."""
+    if sum(len(name) for name in map(str, by_resource) if "*" in name) > WILDCARD_CHARS_MAX:
+        text = f"the patterns with `*` have more than {WILDCARD_CHARS_MAX} characters in total"
+        raise TemplateFault(text, "resource_registry.resources", kind="InvalidEnvironment")
     for name, entry in by_resource.items():
         if len(str(name)) > PATTERN_CHARS_MAX:  # Each pattern is compiled and cached.
             text = f"a resource name or pattern has more than {PATTERN_CHARS_MAX} characters"

@@ -370,7 +370,7 @@ def slow_functions(tenant: Tenant) -> Send:
 
 @row("orchestration", 201)
 def stack_with_slow_registry_patterns(tenant: Tenant) -> Send:
-    patterns = {f"*{'a' * 120}b{n}*": {"hooks": "pre-delete"} for n in range(1000)}
+    patterns = {f"*{'a' * 120}b{n}*": {"hooks": "pre-delete"} for n in range(80)}
     resources = {f"{n}".rjust(250, "a"): {"type": "OS::Heat::None"} for n in range(10)}
     body = {"template": VERSION | {"resources": resources}}
     body["environment"] = {"resource_registry": {"resources": patterns}}
