@@ -6,6 +6,7 @@ from pathlib import Path
 
 import msgspec
 
+from core.clock_skew import SKEW_MAX_S
 from core.installation import Config, Installation
 from core.real import make_directory, write_durably
 
@@ -21,12 +22,16 @@ class Copy(msgspec.Struct, frozen=True):
     """An archive that reached a destination.
 
     `keys_digest` identifies the encryption keys and the recovery key at the time of the backup.
+    `directory` is the value of `backup.directory` for a copy there, unless an older release wrote
+    it. `is_on_data_disk` is True if that directory was on the data directory's file system.
     """
 
     name: str
     created_us: int
     size_bytes: int
     keys_digest: str
+    directory: str = ""
+    is_on_data_disk: bool = False
 
 
 class BackupStatus(msgspec.Struct, frozen=True):
@@ -43,9 +48,21 @@ class BackupStatus(msgspec.Struct, frozen=True):
     state_digest: str = ""
 
     @property
+    def stamp(self) -> int:
+        """A number that changes whenever a copy is recorded, and is 0 without copies."""
+        return sum(copy.created_us for copy in self.copies.values())
+
+    @property
     def newest_external(self) -> Copy | None:
-        """The newest copy outside the cloud's own object store, if there is one."""
-        external = [copy for destination, copy in self.copies.items() if destination in EXTERNAL]
+        """The newest copy outside the cloud's own object store, if there is one.
+
+        A copy on the data directory's file system does not count.
+        """
+        external = [
+            copy
+            for destination, copy in self.copies.items()
+            if destination in EXTERNAL and not copy.is_on_data_disk
+        ]
         return max(external, key=lambda copy: copy.created_us, default=None)
 
 
@@ -73,6 +90,20 @@ def write_status(installation: Installation, status: BackupStatus) -> None:
     """Replace the status file durably, or raise OSError."""
     make_directory(backup_directory(installation))
     write_durably(backup_directory(installation) / STATUS_FILE, msgspec.json.encode(status))
+
+
+def adopt_copies(installation: Installation, other: BackupStatus, now_us: int) -> None:
+    """Record the newer copies that another controller has stored, or raise OSError."""
+    status = read_status(installation)
+    newer = {
+        kind: copy
+        for kind, copy in other.copies.items()
+        if copy.created_us <= now_us + SKEW_MAX_S * 1e6
+        and (kind not in status.copies or status.copies[kind].created_us < copy.created_us)
+    }
+    if newer:
+        errors = {kind: error for kind, error in status.errors.items() if kind not in newer}
+        write_status(installation, BackupStatus(status.copies | newer, errors, status.state_digest))
 
 
 def record_failure(installation: Installation, message: str) -> None:

@@ -5,7 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from apid.operate.health_checks import Finding
-from core.backup_status import STORE, UNCHECKED_RESTORE, backup_directory, read_status
+from core.backup_status import (
+    LOCAL_DIRECTORY,
+    STORE,
+    UNCHECKED_RESTORE,
+    backup_directory,
+    read_status,
+)
 from core.duration import duration
 from core.installation import Installation
 from noded.backup.contents import is_primary, keys_digest
@@ -39,7 +45,7 @@ def check_backups(
         text = f"the cloud was restored from a backup: run `{command('check cloud')}`"
         yield Finding("restore", True, text, note=True)
     if has_controllers(installation) and membership_of(installation).keeper != config.node:
-        return  # The status file dates from a time when this controller was the primary node.
+        return  # The primary node creates the backups, and has the errors of the last one.
     if not was_shown(installation):
         yield Finding("recovery key", True, f"not saved yet: {key_advice(command)}", note=True)
     for destination, message in status.errors.items():
@@ -61,6 +67,13 @@ def check_backups(
         "set `backup.directory` or `backup.s3_endpoint`, or run "
         f"`{command('backup create --output FILE')}` (see {GUIDE})"
     )
+    if (local := status.copies.get(LOCAL_DIRECTORY)) is not None and local.is_on_data_disk:
+        remedy = (
+            f"the archives in {local.directory} are on the file system of the data directory, so "
+            "mount another one there"
+        )
+    elif external is None and (config.backup.directory or config.backup.s3_endpoint):
+        remedy = f"no backup has reached the destination yet; run `{command('backup create')}`"
     if external is None:
         yield Finding("backup", True, f"no copy exists outside the cloud: {remedy}", note=True)
         return

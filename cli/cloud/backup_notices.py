@@ -1,16 +1,43 @@
-"""The messages of `ringstack up` about backups and restores."""
+"""The messages of `ringstack up` and `ringstack doctor` about backups and restores."""
 
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections.abc import Iterator
 
 from apid.operate.backup_checks import CommandLine, key_advice
+from apid.operate.health_checks import Finding
 from core.backup_status import UNCHECKED_RESTORE, backup_directory
-from core.errors import RingstackError
+from core.errors import RingstackError, describe
 from core.installation import RESTORING, Installation
 from noded.backup.contents import is_primary
 from noded.backup.recovery_key import was_shown
+
+DIRECTORY_TIMEOUT_S = 5.0
+
+
+def check_backup_directory(installation: Installation) -> Iterator[Finding]:
+    """Check that `backup.directory` is present now, on a node that would write to it."""
+    if not installation.config().backup.directory or not is_primary(installation):
+        return
+    from noded.backup.destinations import DirectoryDestination  # Imports the S3 client.
+
+    problems = [f"backup.directory does not respond within {DIRECTORY_TIMEOUT_S:.0f} s"]
+
+    def open_directory() -> None:
+        try:
+            DirectoryDestination(installation)
+            problems.clear()
+        except (RingstackError, OSError) as error:
+            problems[:] = [describe(error)]
+
+    # A network file system can block forever, and the command must still exit.
+    thread = threading.Thread(target=open_directory, daemon=True)
+    thread.start()
+    thread.join(DIRECTORY_TIMEOUT_S)
+    for problem in problems[:1]:
+        yield Finding("backup", False, f"the next backup on this node would fail: {problem}")
 
 
 def startup_notices(installation: Installation, command: CommandLine) -> Iterator[str]:

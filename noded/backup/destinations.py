@@ -9,7 +9,7 @@ from typing import Protocol
 from urllib.parse import urlsplit
 
 from blockd.backup.s3_target import S3Chunks
-from core.backup_status import LOCAL_DIRECTORY, S3
+from core.backup_status import LOCAL_DIRECTORY, S3, read_status
 from core.errors import NotFound, Refused
 from core.installation import Config, Installation, local_url, object_url
 from core.real import RealEnv
@@ -92,11 +92,19 @@ class StoreDestination:
 class DirectoryDestination:
     """A directory outside the data directory.
 
-    It is never created, because a missing directory may be a file system that is not mounted.
+    It is never created, because a missing directory may be a file system that is not mounted. The
+    mount point may also be the directory itself. The first backup therefore writes a marker file,
+    and later ones require that file or an archive of this cloud.
+
+    Raises:
+        Refused: The directory is inside the data directory.
+        NotFound: The directory is missing, or is not the one that received earlier archives.
     """
 
-    def __init__(self, directory: Path, data: Path) -> None:
-        if directory.resolve().is_relative_to(data.resolve()):
+    def __init__(self, installation: Installation) -> None:
+        config = installation.config()
+        directory, prefix = Path(config.backup.directory), name_prefix(config.installation)
+        if directory.resolve().is_relative_to(installation.data.resolve()):
             raise Refused(
                 "BadDestination",
                 f"backup.directory {directory} is inside the data directory: choose another disk",
@@ -105,10 +113,20 @@ class DirectoryDestination:
             raise NotFound(
                 "BadDestination", f"backup.directory {directory} does not exist: create or mount it"
             )
-        self._directory = directory
+        self._directory, self._marker = directory, directory / f".{prefix}marker"
+        last = read_status(installation).copies.get(LOCAL_DIRECTORY)
+        was_used = last is not None and last.directory in {"", config.backup.directory}
+        if was_used and not self._marker.exists() and not any(directory.glob(f"{prefix}*")):
+            raise NotFound(
+                "BadDestination",
+                f"backup.directory {directory} lacks this cloud's earlier archives and its marker: "
+                f"mount its file system. If the directory is new, run `touch {self._marker}`",
+            )
 
     async def put(self, name: str, source: Path) -> None:
-        copy_durably(source, self._directory / name)
+        if not self._marker.exists():
+            self._marker.touch(0o600)
+        copy_durably(source, self._directory / name)  # This also syncs the marker's entry.
 
     async def get(self, name: str, target: Path) -> None:
         copy_durably(self._directory / name, target)
@@ -161,7 +179,7 @@ async def open_destination(installation: Installation, kind: str) -> AsyncIterat
     """
     config = installation.config()
     if kind == LOCAL_DIRECTORY:
-        yield DirectoryDestination(Path(config.backup.directory), installation.data)
+        yield DirectoryDestination(installation)
     elif kind == S3:
         yield S3Destination(config)
     elif installation.supervisor_pid() is None:

@@ -13,8 +13,11 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
+import msgspec
+
 from core.backup_status import (
     FILE,
+    LOCAL_DIRECTORY,
     BackupStatus,
     Copy,
     configured_kinds,
@@ -51,15 +54,15 @@ def back_up(installation: Installation, report: Report) -> bool:
             _check_has_keys(installation, manifest)
             name = archive_name(manifest.installation, manifest.created_us)
             copy = Copy(name, manifest.created_us, path.stat().st_size, keys)
-            errors = {}
+            errors, stored = {}, {}
             for kind in kinds:
                 try:
                     asyncio.run(_store(installation, kind, name, path))
+                    stored[kind] = _located(installation, copy) if kind == LOCAL_DIRECTORY else copy
                     report(f"{kind}: stored {name} ({copy.size_bytes:,} bytes)")
                 except (RingstackError, OSError) as error:
                     errors[kind] = describe(error)
                     report(f"{kind}: failed: {errors[kind]}")
-            stored = {kind: copy for kind in kinds if kind not in errors}
             copies = read_status(installation).copies | stored
             write_status(installation, BackupStatus(copies, errors, "" if errors else state))
     except (RingstackError, OSError) as error:
@@ -67,6 +70,12 @@ def back_up(installation: Installation, report: Report) -> bool:
         record_failure(installation, describe(error))
         return False
     return not errors
+
+
+def _located(installation: Installation, copy: Copy) -> Copy:
+    directory = installation.config().backup.directory
+    is_on_data_disk = Path(directory).stat().st_dev == installation.data.stat().st_dev
+    return msgspec.structs.replace(copy, directory=directory, is_on_data_disk=is_on_data_disk)
 
 
 def _check_has_keys(installation: Installation, manifest: Manifest) -> None:

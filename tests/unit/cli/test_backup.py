@@ -23,13 +23,22 @@ from apid import schema_gate
 from apid.operate.backup_checks import check_backups
 from cli.backup import restore
 from cli.backup.adopt import write_image
+from cli.cloud.backup_notices import check_backup_directory
 from cli.cloud.init_data_dir import check_never_ran, install
 from cli.cloud.up import start
 from cli.fsck.offline import lock_device
 from cli.main import main
 from cli.settings.file import SettingsFile
 from core.auth import keyring
-from core.backup_status import STORE, BackupStatus, Copy, read_status
+from core.backup_status import (
+    LOCAL_DIRECTORY,
+    STORE,
+    BackupStatus,
+    Copy,
+    adopt_copies,
+    read_status,
+    write_status,
+)
 from core.data_format import DATA_FORMAT
 from core.errors import Conflict
 from core.installation import Installation
@@ -456,3 +465,53 @@ def test_orphaned_image_is_written_to_a_private_file(tmp_path: Path, volume_id: 
 
     asyncio.run(store_and_export())
     assert (path.read_bytes() == contents, path.stat().st_mode & 0o777) == (True, 0o600)
+
+
+def use_directory(cloud: StoppedCloud, name: str) -> Path:
+    directory, config = cloud.root / name, cloud.installation.config()
+    directory.mkdir()
+    settings = msgspec.structs.replace(config.backup, directory=str(directory))
+    cloud.installation.write_config(msgspec.structs.replace(config, backup=settings))
+    return directory
+
+
+def directory_error(cloud: StoppedCloud) -> str:
+    back_up(cloud.installation, lambda _: None)
+    return read_status(cloud.installation).errors.get(LOCAL_DIRECTORY, "")
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_empty_mount_point_receives_no_archive(cloud: StoppedCloud, is_upgraded: bool) -> None:
+    share = use_directory(cloud, "share")
+    assert directory_error(cloud) == ""
+    (marker,) = share.glob(".*")
+    if is_upgraded:  # An older release wrote no marker, and did not record the directory.
+        marker.unlink()
+        write_status(cloud.installation, BackupStatus({LOCAL_DIRECTORY: Copy("old", 1, 1, "")}))
+    unmounted = share.rename(cloud.root / "unmounted")
+    share.mkdir()
+    assert [finding.good for finding in check_backup_directory(cloud.installation)] == [False]
+    assert "mount its file system" in directory_error(cloud)
+    assert not list(share.iterdir())
+    unmounted.replace(share)
+    assert directory_error(cloud) == ""
+    for path in set(share.iterdir()) - {marker}:  # Another program moves the archives away.
+        path.unlink()
+    assert directory_error(cloud) == ""
+    use_directory(cloud, "another")
+    assert directory_error(cloud) == ""
+
+
+def test_directory_on_the_data_disk_is_not_outside_the_cloud(cloud: StoppedCloud) -> None:
+    use_directory(cloud, "share")
+    assert directory_error(cloud) == ""
+    *_, finding = check_backups(cloud.installation, 0, str)
+    assert (finding.note, "on the file system of the data directory" in finding.text) == (True,) * 2
+
+
+def test_controller_adopts_the_newer_backups_of_another(cloud: StoppedCloud) -> None:
+    own = {STORE: Copy("own", 20, 1, "")}
+    write_status(cloud.installation, BackupStatus(own, {LOCAL_DIRECTORY: "failed"}))
+    other = {STORE: Copy("older", 10, 1, ""), LOCAL_DIRECTORY: Copy("newer", 10, 1, "")}
+    adopt_copies(cloud.installation, BackupStatus(other | {"s3": Copy("", HOUR_US, 1, "")}), 30)
+    assert read_status(cloud.installation) == BackupStatus(other | own)
