@@ -33,6 +33,7 @@ from core.settings.smtp import SmtpSettings
 CONFIG = "config.json"
 SETTINGS = "ringstack.toml"  # The operator's desired settings. Only the CLI reads this file.
 SECRETS = "secrets.json"
+GENERATED_CERTIFICATE = ("tls/own.crt", "tls/own.key")  # For HTTPS without an operator's files.
 # Holds the former name and zone until a rename is complete; see `cli.cluster.rename`.
 RENAMING = "renaming"
 # Appended to the data directory's name for the directory of separately supervised agents.
@@ -222,7 +223,7 @@ class Installation:
         self.devices = self.data / "devices"
         self.keys = self.data / "keys" / "token"
         self.policy = self.data / "policy"
-        self.shared_settings = self.data / "shared-settings"  # Only with high availability.
+        self.shared_settings = self.data / "shared-settings"  # Only with several nodes.
         self.settings_file = self.data / SETTINGS
         # Where services connect to the identity service.
         self.api_socket = f"unix:{self.run}/apid.sock"
@@ -240,8 +241,10 @@ class Installation:
         self.credential_keys = self.data / "keys" / "credential"
         self.known = self.data / "known"
         self.identity = self.data / "identity"
-        self.generated_certificate = (self.data / "tls" / "own.crt", self.data / "tls" / "own.key")
+        certificate, key = (self.data / name for name in GENERATED_CERTIFICATE)
+        self.generated_certificate = (certificate, key)
         self.pid_file = self.run / "supervisor.pid"
+        self.clock_skew_file = self.run / "clock-skew"  # See `core.node_health`.
         self.state_file = self.run / "state.json"
         # Exists after the supervisor has received a stop request.
         self.stopping_file = self.run / "stopping"
@@ -320,6 +323,10 @@ class Installation:
         config = self.config()
         if config.data_format < DATA_FORMAT:
             self.write_config(config)
+
+    def has_operator_certificate(self, config: Config) -> bool:
+        """Return True if the node serves HTTPS with a certificate that it has not generated."""
+        return config.certificate not in {"", str(self.generated_certificate[0])}
 
     def _relative_path(self, path: Path) -> Path:
         return path.relative_to(self.data) if path.is_relative_to(self.data) else path

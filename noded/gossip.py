@@ -12,6 +12,9 @@ signature.
 
 Daemons that communicate also exchange rings whenever a frame reveals a difference. Gossip covers
 nodes that receive no traffic, and the membership list.
+
+Each reply carries the peer's clock, so that a node notices when its own is wrong. Controllers also
+copy each other's record of backups, because any of them can become the primary node.
 """
 
 from __future__ import annotations
@@ -20,9 +23,12 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 
+from core.backup_status import BackupStatus, adopt_copies
+from core.clock_skew import skews_s
 from core.env import Env
 from core.errors import Conflict, RingstackError, Unavailable
 from core.installation import Installation
+from core.node_health import record_clock_skew
 from core.real import write_durably
 from core.rpc.link import LOST, Link
 from core.rpc.membership import Member, decode_signed
@@ -64,6 +70,7 @@ class Gossip:
         load_committed_keys: Callable[[], bool] = bool,
     ) -> None:
         self._env = env
+        self._installation = installation
         self._on_epoch = on_epoch
         self._on_return = on_return
         self._load_committed_keys = load_committed_keys
@@ -80,6 +87,9 @@ class Gossip:
         self._keys = SharedKeys(installation)
         # Key digests at the last comparison, by node: remote and local, and the list's version.
         self._compared: dict[str, tuple[bytes, bytes, int]] = {}
+        # Each peer's clock minus the loop time, which a jump of this node's clock does not affect.
+        self._clocks_s: dict[str, float] = {}
+        self._backup_stamps: dict[str, int] = {}  # Of the last copied record of each controller.
         self._links: dict[Member, Link] = {}
         self._pushing: dict[str, asyncio.Task[None]] = {}
 
@@ -106,6 +116,28 @@ class Gossip:
         self._is_isolated = not await self._poll_nodes(self._members(names))
         if self._has_other_keys and primary_name not in names:
             await self._poll_nodes(self._members([primary_name]))
+        self._judge_clock()
+
+    def _judge_clock(self) -> None:
+        """Record whether this node's clock is wrong. Nodes that are down vote with old readings."""
+        others, arbiter = self._others(), self._trust.membership().clock_arbiter
+        self._clocks_s = {name: self._clocks_s[name] for name in self._clocks_s.keys() & others}
+        if self._clocks_s:
+            own_s = self._env.wall_us() / 1e6 - asyncio.get_running_loop().time()
+            clocks_s = self._clocks_s | {self._node: own_s}
+            skews = skews_s(clocks_s, "" if arbiter in self._failing else arbiter)
+            try:
+                record_clock_skew(self._installation, skews.get(self._node, 0.0))
+            except OSError as error:
+                log.warning("cannot record that this node's clock is wrong: %s", error)
+
+    async def _copy_backups(self, link: Link, name: str, stamp: int) -> None:
+        is_controller = self._node in self._trust.membership().controllers
+        if is_controller and stamp not in {0, self._backup_stamps.get(name)}:
+            status = wire.decode(await call_node(link, wire.BACKUP_STATUS), BackupStatus)
+            now_us = self._env.wall_us()
+            await self._env.offload(lambda: adopt_copies(self._installation, status, now_us))
+            self._backup_stamps[name] = stamp
 
     def peer_counts(self) -> tuple[int, int]:
         """Return the numbers of reachable and of unreachable nodes, as of their latest polls."""
@@ -174,6 +206,8 @@ class Gossip:
         """Return a node's link and status, and adopt its membership list if it is newer."""
         link = self._link_to(member)
         status = wire.decode(await call_node(link, wire.STATUS), wire.NodeStatus)
+        if status.wall_us:
+            self._clocks_s[member.name] = status.wall_us / 1e6 - asyncio.get_running_loop().time()
         if status.roster > self._trust.membership().version:
             await self._accept_membership(await call_node(link, wire.MEMBERSHIP))
         return link, status
@@ -186,6 +220,7 @@ class Gossip:
         if status.ring > (numbers[-1] if numbers else 0):
             body = await call_node(link, wire.EPOCH, wire.encode(status.ring))
             self._accept_epoch(body, member.name)
+        await self._copy_backups(link, member.name, status.backup_stamp)
         if status.keys in {b"", self._keys.digest()}:
             return
         membership = self._trust.membership()

@@ -21,6 +21,7 @@ from core.rpc.mtls import AUTHORITY, MEMBERSHIP_FILE
 from core.shared_format import Release, check_release
 from noded import certificate_authority, join_token
 from noded.cluster_state.checkout import change, has_controllers, retried
+from noded.cluster_state.settings.items import SHARED_FORMAT as SETTINGS_FORMAT
 from noded.controllers import require_signer
 from noded.shared_keys import KINDS
 from noded.wire import JoinRequest, JoinResponse, Readdressed
@@ -160,6 +161,7 @@ def admit(installation: Installation, request: JoinRequest, now_us: int) -> Join
         if config.database and (names := sorted(set(request.without) - set(config.without))):
             text = "nodes that share a database must run the same services"
             raise Refused("OtherServices", f"{text}: omit --without {names[0]}")
+        _check_protections(config, formats.active, request)
         epoch = store.current()
         if epoch is None:
             raise Refused("NoRing", "the primary node has no ring yet")
@@ -192,7 +194,25 @@ def admit(installation: Installation, request: JoinRequest, now_us: int) -> Join
         formats.active,
         config.without,
         formats.promised,
+        https_certificate=(
+            config.certificate.removeprefix(f"{installation.data}/")
+            if installation.has_operator_certificate(config)
+            else ""
+        ),
     )
+
+
+def _check_protections(config: Config, active_format: int, request: JoinRequest) -> None:
+    """Raise Refused if the joining node would protect data less than this node does."""
+    if request.plain_links and not config.plain_links:
+        text = "this cloud encrypts the traffic between its nodes: omit --plain-links"
+        raise Refused("PlainLinks", text)
+    if active_format < SETTINGS_FORMAT and (config.certificate or config.encrypt_objects):
+        raise Refused(
+            "OlderDataFormat",
+            "a new node would not inherit `tls` and `encrypt_objects` during this upgrade: first "
+            "upgrade all nodes (see `ringstack upgrade status`)",
+        )
 
 
 def is_repeated_join(membership: Membership, epoch: Epoch, member: Member) -> bool:

@@ -13,6 +13,7 @@ import msgspec
 
 from blockd.agent import wire as block_wire
 from core.auth import identity_wire
+from core.backup_status import read_status
 from core.env import Env
 from core.errors import Forbidden, Refused, RingstackError, Unavailable, describe
 from core.installation import Installation, has_queues
@@ -24,8 +25,10 @@ from core.rpc.mtls import AUTHORITY, AUTHORITY_KEY, MEMBERSHIP_FILE, Trust
 from core.rpc.queue_client import DAEMON, NotSent, QueueClient
 from core.rpc.queue_server import QueueCalls
 from noded import controllers, key_rotation, wire
+from noded.cluster_state.settings import joining, primary_rows
 from noded.format_agreement import promise
 from noded.gossip import accept_membership
+from noded.node_report import build_report
 from noded.reachability import NodeProber
 from noded.shared_keys import KINDS, SharedKeys
 from ring.file import encode_epoch
@@ -64,6 +67,12 @@ class NodeServer:
         self._block = Link(env, installation.block_socket, key)
         self._queues = QueueClient(Link(env, installation.socket(DAEMON), key), REQUEST_S)
         self._queue_calls = QueueCalls(self._relay_queue_call)
+        self._queries: dict[int, Callable[[], bytes]] = {
+            wire.KEYS: lambda: wire.encode(self._keys.read()),
+            wire.HTTPS_CERTIFICATE: self._https_certificate,
+            wire.REPORT: lambda: wire.encode(build_report(installation, env.wall_us())),
+            wire.BACKUP_STATUS: lambda: wire.encode(read_status(installation)),
+        }
         self.frames = FrameServer(
             env,
             key,
@@ -81,6 +90,7 @@ class NodeServer:
     def status(self) -> wire.NodeStatus:
         """Return this node's current status."""
         numbers = self._store.numbers()
+        is_controller = self._config.node in self._trust.membership().controllers
         return wire.NodeStatus(
             self._config.node,
             numbers[-1] if numbers else 0,
@@ -88,6 +98,8 @@ class NodeServer:
             self._store.throttle(),
             self._keys.digest(),
             controllers.has_authority_key(self._installation),
+            self._env.wall_us(),
+            read_status(self._installation).stamp if is_controller else 0,
         )
 
     def handle(self, connection: ServerConnection, call: Frame) -> None:
@@ -100,10 +112,10 @@ class NodeServer:
         elif call.operation == wire.MEMBERSHIP:
             path = self._trust.directory / MEMBERSHIP_FILE
             self._reply(connection, call, path.read_bytes)
-        elif call.operation == wire.KEYS:
-            self._reply(connection, call, lambda: wire.encode(self._keys.read()))
-        elif call.operation == wire.HTTPS_CERTIFICATE:
-            self._reply(connection, call, self._https_certificate)
+        elif call.operation in self._queries:
+            self._reply(connection, call, self._queries[call.operation])
+        elif call.operation in {wire.READ_SETTINGS, wire.WRITE_SETTINGS}:
+            self._reply(connection, call, lambda: self._shared_settings(call))
         elif call.operation == wire.FORMATS:
             self._reply(connection, call, lambda: self._formats(connection.peer, call))
         elif call.operation in wire.DATABASE_OPERATIONS:
@@ -290,6 +302,18 @@ class NodeServer:
             connection.reply(call, wire.OK, body=function())
         except RingstackError as error:
             reply_error(connection, call, error)
+        except OSError as error:
+            reply_error(connection, call, Unavailable("Failed", describe(error)))
+
+    def _shared_settings(self, call: Frame) -> bytes:
+        membership = self._trust.membership()
+        if membership.controllers or membership.keeper != self._config.node:
+            raise Refused("NotKeeper", f"node {self._config.node} does not store the settings")
+        if call.operation == wire.READ_SETTINGS:
+            digest = wire.decode(call.body, bytes)
+            return wire.encode(primary_rows.snapshot(self._installation, digest))
+        values, base = wire.decode(call.body, tuple[dict[str, bytes | None], primary_rows.Entries])
+        return wire.encode(primary_rows.write_rows(self._installation, values, base))
 
     def _https_certificate(self) -> bytes:
         path = self._installation.generated_certificate[0]
@@ -347,12 +371,12 @@ class NodeServer:
 
     def _join(self, call: Frame) -> bytes:
         from noded import primary
-        from noded.cluster_state.settings.local_copy import export_entries
 
         request = wire.decode(call.body, wire.JoinRequest)
+        joining.wait_until_published(self._installation)
         response = primary.admit(self._installation, request, self._env.wall_us())
         log.info("node %s has joined with %d devices", request.member.name, len(request.devices))
-        shared_items = export_entries(self._installation)
+        shared_items = joining.export_entries(self._installation)
         return wire.encode(msgspec.structs.replace(response, shared_items=shared_items))
 
 

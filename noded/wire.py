@@ -41,8 +41,13 @@ DATABASE_HEALTH = 21  # Returns a `ControllerHealth`.
 DATABASE_ENROLL = 22  # Takes the caller's PEM public key, and returns an `Enrollment`.
 DATABASE_STEP = 23  # From the primary node or a controller only. Takes a `StepRequest`.
 DATABASE_OPERATIONS = range(20, 24)
-HTTPS_CERTIFICATE = 40  # Returns the self-signed HTTPS certificate as PEM, or nothing without one.
+HTTPS_CERTIFICATE = 40  # Returns the generated HTTPS certificate as PEM, or nothing without one.
 PROBE = 44  # Takes a node's name, and returns True if that node accepts a new connection.
+REPORT = 45  # Returns a `noded.node_report.NodeReport`.
+# Primary only, without high availability. `noded.cluster_state.settings.primary_rows` calls them.
+READ_SETTINGS = 46
+WRITE_SETTINGS = 47
+BACKUP_STATUS = 48  # Returns the node's `core.backup_status.BackupStatus`.
 # With high availability, any controller serves these and the operations marked "primary only".
 AUTHORITY_KEY = 30  # Only for a caller that the list names as a controller. Returns the CA key.
 REMOVE_NODE = 31  # Takes a `RemoveRequest` and returns a `Removed`.
@@ -52,7 +57,7 @@ T = TypeVar("T")
 
 
 class NodeStatus(msgspec.Struct, array_like=True, frozen=True):
-    """A node's newest ring and membership versions, its throttle and its key digest."""
+    """A node's newest ring and membership versions, its throttle, its key digest and its clock."""
 
     node: str
     ring: int
@@ -60,6 +65,8 @@ class NodeStatus(msgspec.Struct, array_like=True, frozen=True):
     throttle: Throttle = Throttle()
     keys: bytes = b""  # Empty if the node does not report its keys.
     has_authority_key: bool = False
+    wall_us: int = 0  # Zero if the node does not report its clock.
+    backup_stamp: int = 0  # Changes when a controller records a backup.
 
 
 class ErrorReply(msgspec.Struct, array_like=True, frozen=True):
@@ -130,8 +137,9 @@ class JoinResponse(msgspec.Struct, array_like=True, frozen=True):
     data_format: int = UNVERSIONED  # The active shared format.
     without: tuple[str, ...] = ()  # The primary node's setting of that name.
     promised_format: int = 0  # Zero if the primary node has promised only `data_format`.
-    # With high availability, the version and value of each policy file and shared setting.
+    # The version and value of each policy file and shared setting.
     shared_items: dict[str, tuple[int, bytes | None]] = {}
+    https_certificate: str = ""  # The `certificate` setting of the node that admitted this one.
 
 
 def encode(value: object) -> bytes:

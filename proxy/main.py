@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import quote, urlsplit
 
+from core import node_health
 from core.auth.identity_address import locate_identity_service
 from core.auth.identity_client import IdentityLink
 from core.auth.keyring import load_when_ready
@@ -53,7 +54,7 @@ from proxy.s3.short_path import ShortPath
 from proxy.swift.app import SwiftApi
 from store.cached_read import CachedReads
 from store.cluster_store import ClusterStore
-from store.connect import connect
+from store.connect import connect, follow_ring
 from store.contract import Store
 from store.record_cache import RecordCache
 from store.shards import ShardLimits
@@ -113,7 +114,9 @@ async def serve(data: Path, number: int) -> None:
         RpcAuthenticator(identity, cluster.is_format_active),
         metrics,
         access,
-        is_healthy=cluster.is_mostly_reachable,
+        health_problem=lambda: node_health.health_problem(
+            installation, config, env.wall_us(), has_quorum=cluster.is_mostly_reachable()
+        ),
         cached=store.cached,
         notifier=notifier,
     )
@@ -139,6 +142,7 @@ async def serve(data: Path, number: int) -> None:
         tasks.append(asyncio.create_task(store.changes.recover_forever(config.node)))
     if number == 0 and queues is not None:
         tasks.append(asyncio.create_task(start_daemon_when_needed(store, queues)))
+    tasks.append(asyncio.create_task(follow_ring(installation, cluster)))
     daemon.report_ready({"http": port, "metrics": metrics_port})
     await daemon.wait_for_signal(asyncio.Event())
     for task in tasks:
@@ -172,7 +176,7 @@ def create_router(  # noqa: PLR0913
     metrics: Metrics,
     access: AccessLog,
     *,
-    is_healthy: Callable[[], bool] = lambda: True,
+    health_problem: Callable[[], str] = str,
     cached: CachedReads | None = None,
     notifier: Notifier | None = None,
 ) -> Router:
@@ -196,7 +200,7 @@ def create_router(  # noqa: PLR0913
     router = Router(
         env,
         s3,
-        SwiftApi(store, env, authenticator, is_healthy=is_healthy, quotas=quotas),
+        SwiftApi(store, env, authenticator, health_problem=health_problem, quotas=quotas),
         metrics=metrics,
         access=access,
         public_url=config.public_object_url,

@@ -5,6 +5,8 @@ Local devices are reached over Unix sockets, and remote devices over the network
 
 from __future__ import annotations
 
+import asyncio
+
 from core.env import Env
 from core.errors import Corrupt
 from core.format_record import read_formats
@@ -14,6 +16,8 @@ from ring.device import Device
 from ring.local import objectd_name
 from ring.store import RingStore
 from store.cluster import Cluster
+
+RING_POLL_S = 1.0
 
 
 def connect(installation: Installation, env: Env, *, background: bool = False) -> Cluster:
@@ -53,3 +57,19 @@ def connect(installation: Installation, env: Env, *, background: bool = False) -
     )
     cluster.start()
     return cluster
+
+
+async def follow_ring(installation: Installation, cluster: Cluster) -> None:
+    """Install each newer ring that this machine stores, until cancelled.
+
+    Otherwise a client learns of a ring only from responses, so the health check of an idle process
+    would judge the devices of an old ring.
+    """
+    rings = RingStore(installation.ring)
+    newest = cluster.epoch.number
+    while True:
+        await asyncio.sleep(RING_POLL_S)
+        if (stored := max(rings.numbers(), default=0)) > max(newest, cluster.epoch.number):
+            newest = stored
+            if (epoch := await cluster.env.offload(rings.current)) is not None:
+                cluster.install(epoch)

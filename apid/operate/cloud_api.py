@@ -6,6 +6,7 @@ from typing import Any
 from urllib.parse import quote
 
 from apid.operate import rules
+from apid.operate.node_comparison import comparison_rows
 from apid.operate.ring_api import RingApi
 from apid.operate.service import Service, as_faults
 from apid.operate.slow_requests import COUNT_MAX, find_request
@@ -47,11 +48,16 @@ class CloudApi:
         }
 
     async def nodes(self, call: ApiRequest) -> dict[str, Any]:
-        """Return all nodes of the cluster and the processes of the local node."""
+        """Return all nodes, their comparison, the outages and the processes of the local node."""
         call.allow()
         service = self._service
-        snapshot = await service.health.get()
+        snapshot, survey = await service.health.get(), await service.survey.get()
         return {
+            "outages": survey.outages,
+            "comparison": {
+                "nodes": comparison_rows(survey.nodes),
+                "findings": [finding._asdict() for finding in survey.comparison()],
+            },
             "nodes": await service.nodes.get(),
             "node": service.installation.config().node,
             "processes": snapshot.processes,

@@ -122,9 +122,8 @@ def check_certificate(end: dt.datetime | None, now: dt.datetime) -> Iterator[Fin
     if end is not None:
         days = (end - now).days
         advice = "" if days >= CERTIFICATE_DAYS_MIN else "; renew it (see docs/operations/https.md)"
-        yield Finding(
-            "certificate", days >= CERTIFICATE_DAYS_MIN, f"expires in {days} days{advice}"
-        )
+        state = f"expires in {days} days" if end > now else f"expired on {end:%Y-%m-%d}"
+        yield Finding("certificate", days >= CERTIFICATE_DAYS_MIN, state + advice)
 
 
 def check_capacity(left_s: float | None) -> Iterator[Finding]:

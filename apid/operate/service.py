@@ -21,6 +21,7 @@ from apid.operate.ring_report import Moving, space_of
 from apid.operate.slow_requests import slowest
 from apid.operate.space import Point, render_usage
 from apid.operate.space_log import append_sample, history
+from apid.operate.survey import survey_cloud
 from apid.operate.ttl_cache import TtlCache
 from apid.peers import Peers
 from core.api.context import RequestContext
@@ -102,6 +103,7 @@ class Service:
         self.health = TtlCache(self._run_health_checks, FINDINGS_TTL_S)
         self.space = TtlCache(self._read_space, SPACE_TTL_S)
         self.nodes = TtlCache(lambda: all_node_statuses(env, installation), FINDINGS_TTL_S)
+        self.survey = TtlCache(lambda: survey_cloud(env, installation, cluster), FINDINGS_TTL_S)
         self.slow = TtlCache(self._read_logs, FINDINGS_TTL_S)
 
     async def run(self, function: Callable[[], T]) -> T:
@@ -158,12 +160,14 @@ class Service:
 
     async def _run_health_checks(self) -> Health:
         rows = await self.env.offload(lambda: processes(self.installation))
-        # Both wait for a node that is down.
-        findings, ha_findings = await asyncio.gather(
+        # All three wait for a node that is down.
+        survey, findings, ha_findings = await asyncio.gather(
+            self.survey.get(),
             health_checks.check_cloud(self.env, self.installation, rows, self._agents),
             self._check_high_availability(),
         )
-        findings += ha_findings
+        outages = [finding for finding in survey.availability() if not finding.good]
+        findings = [*outages, *findings, *survey.comparison(), *ha_findings]
         backups = await self.env.offload(
             partial(backup_findings, self.installation, self.env.wall_us())
         )

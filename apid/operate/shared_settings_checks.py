@@ -1,4 +1,4 @@
-"""The findings about policy files and shared settings, in a cloud with high availability."""
+"""The findings about policy files and shared settings, in a cloud of several nodes."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from collections.abc import Iterator
 from apid.operate.health_checks import Finding
 from core.errors import Corrupt
 from core.installation import Installation
+from noded.cluster_state.checkout import has_controllers
 from noded.cluster_state.settings import items
+from noded.cluster_state.settings.local_copy import scope_of
 from noded.cluster_state.settings.state import copies_directory, is_sharing, read_state, read_status
 
 NAME = "shared settings"
@@ -28,11 +30,19 @@ def check_shared_settings(installation: Installation) -> Iterator[Finding]:
         labels = ", ".join(map(items.label, pending))
         text = f"this node's change is pending, and other nodes do not have it yet: {labels}"
         yield Finding(NAME, not status.error, text, note=not status.error)
+    scope = scope_of(installation, has_database=has_controllers(installation))
+    if kept := sorted(state.unshared - scope.excluded if state else ()):
+        text = (
+            f"this node keeps its own value of {', '.join(map(items.label, kept))}, because the "
+            "cloud's value may be weaker: set this node's value on a node that has the cloud's, "
+            "or remove it here and restart this node"
+        )
+        yield Finding(NAME, False, text)
     if status.error:
         yield Finding(NAME, False, f"this node cannot synchronize them: {status.error}")
     elif state is None:
         yield Finding(NAME, True, "this node has not fetched them yet", note=True)
-    elif not pending and not status.problems:
+    elif not pending and not status.problems and not kept:
         yield Finding(NAME, True, "this node has the cloud's policies and settings")
     for path in sorted(copies_directory(installation).glob("[!.]*")):
         text = f"the cloud's version replaced this node's, which is now {path}"

@@ -18,6 +18,7 @@ from cli.cloud.desired_config import (
     check_changes,
     check_fixed,
     check_machine,
+    check_protections,
     desired_config,
     initial_devices,
 )
@@ -25,7 +26,7 @@ from cli.cloud.init_data_dir import create_data_dir
 from cli.cloud.optional_services import apply_without
 from cli.cloud.ports import free_port
 from cli.cloud.public_address import refresh_self_signed_certificate
-from cli.cloud.shared_settings import save_and_publish
+from cli.cloud.shared_settings import save_and_publish, settings_authority
 from cli.cluster.readdress import apply_new_address, set_cluster_address
 from cli.settings.conversion import CONVERTED_SUFFIX, finish_conversion, read_settings
 from cli.settings.desired import OPTION, DesiredSettings, misspelled_variables
@@ -58,7 +59,7 @@ def resolve(installation: Installation, options: Values) -> DesiredSettings:
 def check_unchanged(desired: DesiredSettings) -> list[str]:
     """Handle the options for a running cloud, and return the keys that await a restart.
 
-    With high availability, changes to shared settings are applied to all nodes instead.
+    In a cluster, changes to shared settings are applied to all nodes instead.
 
     Raises:
         Conflict: An option would change a setting.
@@ -68,6 +69,7 @@ def check_unchanged(desired: DesiredSettings) -> list[str]:
     config = desired_config(desired)
     changes = changes_of(desired, config)
     check_fixed(desired, changes)
+    check_protections(desired, changes)
     changes = [change for change in changes if not desired.is_shared(change.key)]
     for change in changes:
         if desired.source(change.key) == OPTION:
@@ -196,7 +198,8 @@ def _change(desired: DesiredSettings, *, force_services: bool) -> None:
         desired.shared.propose(config, desired.file)
         if shared_keys := sorted(filter(desired.is_shared, keys)):
             text = f"{', '.join(shared_keys)} will apply to all nodes"
-            click.echo(f"The change of {text} when this node reaches the database.", err=True)
+            authority = settings_authority(installation)
+            click.echo(f"The change of {text} once {authority} has stored it.", err=True)
     if keys & {"node", "zone"}:
         from cli.cluster.rename import rename
 

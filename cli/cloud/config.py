@@ -214,7 +214,7 @@ def set_(words: tuple[str, ...], data: Path) -> None:
     """Validate settings and save them for the next start.
 
     Separate the items of a list with commas. The value `-` is read from standard input, so that a
-    secret is not visible in the process list. With high availability, a running node applies
+    secret is not visible in the process list. In a cluster, a running node applies
     shared settings to all nodes at once.
     """
     _edit(Installation(data), _parse_assignments(words))

@@ -27,7 +27,9 @@ from core.http.forwarded import TrustedProxies
 from core.http.server_certificate import ServerCertificate
 from core.installation import Config
 from core.rpc.membership import Member, check_member
+from core.rpc.mtls import Trust
 from core.settings.node import NodeSettings
+from core.settings.shared import PROTECTIONS
 from ring.store import RingStore
 
 # Settings for the address at which clients reach the cloud.
@@ -224,6 +226,24 @@ def check_fixed(desired: DesiredSettings, changes: Collection[Change]) -> None:
         raise Conflict("Settled", "\n".join(fixed))
 
 
+def check_protections(desired: DesiredSettings, changes: Collection[Change]) -> None:
+    """Raise Conflict if a node other than the primary node would turn off a protection.
+
+    The change would apply to all nodes, which an operator who works on one node may not intend.
+    """
+    for change in changes:
+        if change.key in PROTECTIONS and not change.new and desired.is_shared(change.key):
+            assert desired.applied is not None
+            primary = Trust(desired.installation.identity).membership().keeper
+            if primary != desired.applied.node:
+                raise Conflict(
+                    "SharedSetting",
+                    f"{desired.label(change.key)} would turn off {change.key} on all nodes: do "
+                    f"that on the primary node, {primary}, or run `ringstack config set "
+                    f"{change.key} true` here",
+                )
+
+
 def check_changes(
     desired: DesiredSettings, config: Config, *, force_services: bool = False
 ) -> None:
@@ -238,6 +258,7 @@ def check_changes(
         return
     changes = changes_of(desired, config)
     check_fixed(desired, changes)
+    check_protections(desired, changes)
 
     def changed(*keys: str) -> list[str]:
         return [change.key for change in changes if change.key in keys]

@@ -19,14 +19,18 @@ from apid.operate.event_checks import check_events
 from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, check_cloud, is_serving
 from apid.operate.processes import AGENT_SUPERVISOR, processes
 from apid.operate.shared_settings_checks import check_shared_settings
+from apid.operate.survey import NAME as AVAILABILITY
 from apid.services import disabled_services, runs_guests
+from cli.cloud.availability import survey_findings
+from cli.cloud.backup_notices import check_backup_directory
+from cli.cloud.data_dir_record import check_not_unmounted
 from cli.cloud.floating_ips import floating_ip_warnings
 from cli.cloud.up import command_line_for
 from cli.options import data_option
 from core.auth.keyring import Keyring
 from core.auth.service_token import ServiceIdentity
 from core.env import Env
-from core.errors import RingstackError
+from core.errors import Conflict, RingstackError
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
@@ -40,7 +44,8 @@ FREE_BYTES_MIN = 1 << 30
 def doctor(data: Path) -> None:
     """Check this machine and the running cloud."""
     findings = [*check_machine(data), *check_installation(Installation(data))]
-    for finding in findings:
+    # The effect on users comes first.
+    for finding in sorted(findings, key=lambda finding: finding.name != AVAILABILITY):
         mark = "note" if finding.note else "ok  " if finding.good else "BAD "
         click.echo(f"{mark} {finding.name}: {finding.text}")
     sys.exit(not all(finding.good for finding in findings))
@@ -67,13 +72,20 @@ def check_machine(data: Path) -> Iterator[Finding]:
 def check_installation(installation: Installation) -> Iterator[Finding]:
     """Check that the cloud is running and healthy."""
     if not installation.exists:
-        yield Finding("cloud", True, "not created yet; run `ringstack up`")
+        try:
+            check_not_unmounted(installation)
+            yield Finding("cloud", True, "not created yet; run `ringstack up`")
+        except Conflict as error:
+            yield Finding(AVAILABILITY, False, error.message)
         return
     yield from check_backups(installation, RealEnv().wall_us(), command_line_for(installation))
+    yield from check_backup_directory(installation)
     rows = processes(installation)
     if not rows:
+        yield Finding(AVAILABILITY, False, "this node serves no client, because it is stopped")
         yield Finding("cloud", False, "not running; `ringstack up` starts it")
         return
+    yield from survey_findings(installation)
     yield from check_shared_settings(installation)
     env = RealEnv()
     yield from asyncio.run(

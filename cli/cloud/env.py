@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from cli.cloud.certificate_bundle import refresh_bundle, trusted_certificates
+from cli.cloud.certificate_bundle import covers_identity_api, refresh_bundle, trusted_certificates
 from cli.cloud.public_address import is_served_directly, uses_self_signed_certificate
 from cli.credentials import credentials_of
 from cli.locate_data_dir import DATA_DIR_VARIABLE
@@ -24,7 +24,8 @@ def variables(installation: Installation, secrets: Secrets) -> dict[str, str]:
     if "orchestration" in config.without:
         del values["AWS_ENDPOINT_URL_CLOUDFORMATION"]
     if uses_self_signed_certificate(installation, config):
-        if is_served_directly(config, config.public_url, config.api_port):
+        is_direct = is_served_directly(config, config.public_url, config.api_port)
+        if is_direct and covers_identity_api(installation, config):
             values["OS_CACERT"] = trusted_certificates(installation, config)
         if is_served_directly(config, config.public_object_url, config.object_port):
             values["AWS_CA_BUNDLE"] = trusted_certificates(installation, config)
@@ -128,8 +129,8 @@ def _collect_certificates(installation: Installation) -> None:
         return
     for name in missing_nodes:
         click.echo(
-            f"ringstack: clients cannot verify node {name}, which is down or has no self-signed "
-            "certificate: start it with `--tls`, then run this command again",
+            f"ringstack: node {name} does not respond. If it has a self-signed certificate from an "
+            "earlier release, the CA file lacks it: run this command again when the node is up",
             err=True,
         )
 
@@ -148,11 +149,7 @@ def env(data: Path, *, form: str) -> None:
     installation = Installation(data)
     secrets, _, problem = credentials_of(installation)
     config = installation.config()
-    if (
-        config.database
-        and config.cluster_listen
-        and uses_self_signed_certificate(installation, config)
-    ):
+    if config.cluster_listen and uses_self_signed_certificate(installation, config):
         _collect_certificates(installation)
     values = variables(installation, secrets)
     if problem:

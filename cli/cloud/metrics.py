@@ -13,6 +13,7 @@ import click
 import msgspec
 import yaml
 
+from cli.cloud.certificate_bundle import trusted_certificates
 from cli.cloud.metrics_port import metrics_address
 from cli.cloud.public_address import uses_self_signed_certificate
 from cli.options import data_option
@@ -127,7 +128,10 @@ def scrape_job(
     tls: dict[str, str | None] = {"ca_file": ca_file}
     if uses_self_signed_certificate(installation, config):
         # Every generated certificate has this name, independent of the listening address.
-        tls = {"ca_file": ca_file or config.certificate, "server_name": "localhost"}
+        tls = {
+            "ca_file": ca_file or trusted_certificates(installation, config),
+            "server_name": "localhost",
+        }
     elif config.certificate and config.public_url:
         tls["server_name"] = urlsplit(config.public_url).hostname
     if tls := {key: value for key, value in tls.items() if value}:

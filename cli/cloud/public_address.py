@@ -19,12 +19,13 @@ from core.installation import Config, Installation, host_of, public_addresses, r
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-OPTIONS = (
-    click.option(
-        "--tls/--no-tls", default=None, help="Serve HTTPS with a self-signed certificate."
-    ),
+CERTIFICATE_OPTIONS = (
     click.option("--certificate", type=FILE, help="PEM certificate to use instead."),
     click.option("--certificate-key", type=FILE, help="Private key, without a passphrase."),
+)
+OPTIONS = (
+    click.option("--tls/--no-tls", default=None, help="Serve HTTPS with a generated certificate."),
+    *CERTIFICATE_OPTIONS,
     click.option("--public-url", metavar="URL", help="Public URL of the APIs."),
     click.option("--public-object-url", metavar="URL", help="Public URL of the object store."),
     click.option("--trusted-proxy", multiple=True, metavar="ADDR", help="Trusted proxy addresses."),
@@ -34,6 +35,12 @@ OPTIONS = (
 def public_options(command: Command) -> Command:
     """Add the options for the public URLs and the certificate to a command."""
     return functools.reduce(lambda decorated, option: option(decorated), reversed(OPTIONS), command)
+
+
+def certificate_files_options(command: Command) -> Command:
+    """Add the options for an operator's certificate and its key to a command."""
+    certificate, key = CERTIFICATE_OPTIONS
+    return certificate(key(command))
 
 
 def certificate_options(
@@ -64,22 +71,25 @@ def certificate_options(
 
 
 def refresh_self_signed_certificate(installation: Installation) -> None:
-    """Create or renew the self-signed certificate, if the cloud uses one.
+    """Create or renew the node's generated certificate, if it uses one, and the CA file.
 
     It is renewed when its names change or it nears expiry.
     """
     config = installation.config()
     if not uses_self_signed_certificate(installation, config):
         return
-    from cli.cloud import self_signed
+    from cli.cloud import certificate_bundle, self_signed
 
-    self_signed.ensure_certificate(
-        *installation.generated_certificate, certificate_names(config), dt.datetime.now(dt.UTC)
-    )
+    authority = self_signed.cloud_authority(installation)
+    path, now = installation.generated_certificate[0], dt.datetime.now(dt.UTC)
+    is_self_signed = path.exists() and certificate_bundle.is_self_signed(path.read_bytes())
+    names = certificate_names(config, is_self_signed=is_self_signed)
+    self_signed.ensure_certificate(*installation.generated_certificate, names, now, authority)
+    certificate_bundle.write_bundle(installation)
 
 
 def uses_self_signed_certificate(installation: Installation, config: Config) -> bool:
-    """Return True if the cloud uses its self-signed certificate."""
+    """Return True if the node uses its generated certificate."""
     return config.certificate == str(installation.generated_certificate[0])
 
 
@@ -96,10 +106,11 @@ def is_served_directly(config: Config, public_url: str, port: int) -> bool:
     return is_same_listener and bool(config.database) and not config.trusted_proxies
 
 
-def certificate_names(config: Config) -> list[str]:
+def certificate_names(config: Config, *, is_self_signed: bool = False) -> list[str]:
     """Return the host names and addresses that clients may use for this machine.
 
-    The list includes wildcards for virtual-hosted buckets.
+    The list includes wildcards for virtual-hosted buckets. `is_self_signed` selects the names that
+    earlier releases used, so that an upgrade does not replace a certificate that clients trust.
     """
     public = [urlsplit(f"//{endpoint}").hostname or "" for endpoint in public_addresses(config)]
     domains = (*config.domains, public[0])
@@ -107,6 +118,7 @@ def certificate_names(config: Config) -> list[str]:
         f"*.{domain}" for domain in domains if ":" not in domain and not domain[-1:].isdigit()
     ]
     local_names = [host_of(config), "localhost", socket.gethostname(), "127.0.0.1", "::1"]
-    if config.database:  # Clients may use any node, even if the public URLs name a virtual IP.
+    # Clients may use any node, even if the public URLs name a virtual IP or it listens everywhere.
+    if config.database or not is_self_signed:
         local_names.append(reachable_host(config))
     return list(dict.fromkeys([*public, *local_names, *buckets]))

@@ -1,4 +1,4 @@
-"""Changes to the shared settings of a running node with high availability."""
+"""Changes to the shared settings of a running node in a cluster."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import click
 from cli.settings.desired import DesiredSettings
 from core.errors import Conflict, Unavailable
 from core.installation import Config, Installation
+from noded.cluster_state.checkout import has_controllers
 from noded.cluster_state.settings import items
 from noded.cluster_state.settings.state import (
     active_state,
@@ -22,11 +23,28 @@ PUBLISH_TIMEOUT_S = 30.0
 POLL_S = 0.1
 
 
+def settings_authority(installation: Installation) -> str:
+    """Return the place that stores the shared settings, for a message."""
+    return "the database" if has_controllers(installation) else "the primary node"
+
+
+async def _check_authority(installation: Installation) -> None:
+    if has_controllers(installation):
+        from noded.cluster_state.settings.sync import check_database
+
+        await check_database(installation)
+    else:
+        from noded.cluster_state.settings.primary_rows import check_primary
+
+        await check_primary(installation)
+
+
 def save_and_publish(desired: DesiredSettings, config: Config) -> None:
     """Save the settings file of a running node, and apply its shared settings to all nodes.
 
     Raises:
-        Unavailable: The database is unreachable. The message states whether the change is pending.
+        Unavailable: The database or the primary node is unreachable. The message states whether
+            the change is pending.
         Conflict: Another node has changed the same setting.
         Refused: The file is not writable.
     """
@@ -35,15 +53,13 @@ def save_and_publish(desired: DesiredSettings, config: Config) -> None:
     changes = shared.changed_items(config)
     labels = ", ".join(map(items.label, changes))
     if changes:
-        from noded.cluster_state.settings.sync import check_database
-
         try:
-            asyncio.run(check_database(installation))
+            asyncio.run(_check_authority(installation))
         except Unavailable:
             raise Unavailable(
                 "NoDatabase",
                 f"cannot change {labels}, because all nodes share it and this node cannot reach "
-                "the database: try again later, or on another node",
+                f"{settings_authority(installation)}: try again later, or on another node",
             ) from None
     desired.file.save()
     shared.propose(config, desired.file)
@@ -59,8 +75,8 @@ def _wait_until_published(installation: Installation, changes: items.Values) -> 
         if time.monotonic() > deadline:
             raise Unavailable(
                 "Pending",
-                "the change is saved, but is pending until this node's noded reaches the "
-                "database: see `ringstack doctor`",
+                "the change is saved, but is pending until this node's noded reaches "
+                f"{settings_authority(installation)}: see `ringstack doctor`",
             )
         time.sleep(POLL_S)
     if lost := [items.label(name) for name in changes if state.value(name) != changes[name]]:
@@ -76,6 +92,7 @@ def share_password(installation: Installation, password: str) -> None:
     if active_state(installation) is None:
         return
     with locked(installation):
-        if (state := active_state(installation)) is not None:
+        state = active_state(installation)
+        if state is not None and items.PASSWORD not in state.unshared:
             state.proposals[items.PASSWORD] = password.encode()
             write_state(installation, state)

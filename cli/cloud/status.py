@@ -41,7 +41,7 @@ def find_problems(installation: Installation, rows: list[dict[str, Any]]) -> lis
 @data_option
 @json_option
 def status(data: Path, *, as_json: bool) -> None:
-    """Show each process with its ports and memory usage, and any problems."""
+    """Show what users cannot do now, each process with its ports and memory, and any problems."""
     installation = Installation(data)
     rows = processes(installation)
     if as_json:
@@ -50,6 +50,11 @@ def status(data: Path, *, as_json: bool) -> None:
     if not rows:
         click.echo("not running; `ringstack up` starts it")
         return
+    from cli.cloud.availability import survey_findings  # Imported here because it is slow to load.
+
+    for index, finding in enumerate(survey_findings(installation)):
+        if not index or not finding.good or finding.note:
+            click.echo(f"{finding.name}: {finding.text}")
     click.echo(f"{'process':<12} {'pid':>7} {'memory':>9}  {'restarts':>8}  ports")
     for row in rows:
         ports = ", ".join(f"{name} {port}" for name, port in row["ports"].items())

@@ -22,7 +22,7 @@ from apid.operate.processes import processes
 from apid.operate.shared_disks import shared_disk_warning
 from apid.services import OPTIONAL, runs_guests
 from cli import packaged
-from cli.cloud import compute_prerequisites
+from cli.cloud import compute_prerequisites, data_dir_record
 from cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
 from cli.cloud.backup_notices import startup_notices
 from cli.cloud.init_data_dir import check_keys_not_lost, device_paths
@@ -66,6 +66,7 @@ SETTING_BY_OPTION = {
 @data_option
 @click.option("--devices", multiple=True, metavar="N|PATH", help="Device count, or each directory.")
 @click.option("--detach", is_flag=True, help="Return when the cloud is ready.")
+@click.option("--new", "is_new", is_flag=True, hidden=True)  # The error that calls for it names it.
 @click.option("--listen", default="127.0.0.1", show_default=True, metavar="ADDR")
 @click.option("--object-port", type=click.IntRange(0, 65535), default=8080, show_default=True)
 @click.option("--api-port", type=click.IntRange(0, 65535), default=5000, show_default=True)
@@ -106,6 +107,7 @@ def up(
     devices: tuple[str, ...],
     *,
     detach: bool,
+    is_new: bool,
     without: tuple[str, ...],
     enable: tuple[str, ...],
     force_services: bool,
@@ -114,6 +116,7 @@ def up(
     """Start a cloud on this machine, creating it on first use."""
     began = time.monotonic()
     installation = Installation(data)
+    _check_data_dir(installation, is_new=is_new)
     wait_until_settled(installation)
     desired = resolve(installation, option_values(installation, options))
     desired.change_services(without, enable)
@@ -129,6 +132,14 @@ def up(
         print_ready(installation, began)
     if not detach:
         sys.exit(wait_in_foreground(supervisor))
+
+
+def _check_data_dir(installation: Installation, *, is_new: bool) -> None:
+    if is_new and installation.exists:
+        raise Conflict("Exists", f"a cloud already exists in {installation.data}: omit --new")
+    if not is_new and data_dir_record.check_not_unmounted(installation):
+        text = f"the cloud that ran in {installation.data} is gone, so a new one is created"
+        click.echo(f"warning: {text}", err=True)
 
 
 def option_values(installation: Installation, options: Mapping[str, Any]) -> Values:
@@ -159,7 +170,7 @@ def select_devices(desired: DesiredSettings, devices: tuple[str, ...]) -> None:
 def print_running(desired: DesiredSettings) -> None:
     """Print the summary of a running cloud, or raise Conflict if an option would change it."""
     pending = check_unchanged(desired)
-    click.echo(format_summary(desired.installation, "already running"))
+    print_summary(desired.installation, "already running")
     if pending:
         click.echo(f"  warning      changed settings await a restart: {', '.join(pending)}")
 
@@ -200,21 +211,32 @@ def wait_for_leftovers(installation: Installation) -> None:
 def print_ready(installation: Installation, began: float) -> None:
     """Print the cloud's addresses once it is ready, with the time since `began`."""
     if blocked := [row for row in processes(installation) if row.get("waiting_for")]:
-        click.echo(
-            format_summary(installation, "partly running: storage has started, the APIs have not")
-        )
+        print_summary(installation, "partly running: storage has started, the APIs have not")
         for row in blocked:
             click.echo(f"  warning      {row['name']} is waiting for {row['waiting_for']}")
         click.echo("               The APIs return 503, and start automatically afterwards.")
         warn_about_devices(installation)
         return
     notices = prepare_compute(installation)
-    click.echo(format_summary(installation, f"ready in {time.monotonic() - began:.1f} s"))
+    print_summary(installation, f"ready in {time.monotonic() - began:.1f} s", "running")
     warn_about_devices(installation)
     for name, text in notices.items():
         click.echo(f"  {name:<12} {text}")
     for line in startup_notices(installation, command_line_for(installation)):
         click.echo(line)
+
+
+def print_summary(installation: Installation, state: str, impaired_state: str = "") -> None:
+    """Print the summary, starting with the outages. With outages, the state is `impaired_state`."""
+    from cli.cloud.availability import check_started_node  # It is slow to load.
+
+    outages, differences = check_started_node(installation)
+    if outages:
+        state = f"{impaired_state}, but cannot serve all requests" if impaired_state else state
+    headline, _, details = format_summary(installation, state).partition("\n")
+    click.echo("\n".join([headline, *(f"  unavailable  {outage}" for outage in outages), details]))
+    for difference in differences:
+        click.echo(f"  warning      {difference}")
 
 
 def warn_about_devices(installation: Installation) -> None:
@@ -296,6 +318,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
 
     check_keys_not_lost(installation)
     upgrade_node(installation)
+    data_dir_record.remember(installation)
     apply_without(installation, installation.config().without)
     for directory in (installation.run, installation.logs):
         directory.mkdir(exist_ok=True, mode=0o700)

@@ -33,8 +33,10 @@ from cli.cloud.init_data_dir import (
     device_paths,
 )
 from cli.cloud.optional_services import record_disabled
+from cli.cloud.public_address import certificate_files_options
 from cli.cloud.up import option_values, print_ready, select_devices, start
 from cli.cluster.drain import drain, undrain
+from cli.cluster.inheritance import inherit_certificate, inheritance_warnings
 from cli.options import data_option, json_option, without_option
 from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
 from core.errors import Conflict, Corrupt, Refused, RingstackError
@@ -142,6 +144,8 @@ async def request_join_token(
 )
 @click.option("--proxies", type=click.IntRange(1, 64), help="[default: one per two cores]")
 @click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one per device]")
+@click.option("--tls", is_flag=True, help="Serve HTTPS. [default: if the cloud does]")
+@certificate_files_options
 @without_option
 @click.option(
     "--no-start",
@@ -163,6 +167,7 @@ def join(
 ) -> None:
     """Join this machine to a cluster through the existing node at ADDRESS.
 
+    The node inherits the cloud's shared settings, such as HTTPS and the encryption of objects.
     Options override the RINGSTACK_* variables and DATA/ringstack.toml, and are saved in that file.
     """
     began = time.monotonic()
@@ -185,19 +190,23 @@ def join(
     directories = (installation.identity, installation.ring, installation.keys.parent)
     new_directories = [directory for directory in directories if not directory.exists()]
     try:
-        become_member(installation, config, address.removeprefix("tls:"), token_text, paths)
+        primary = address.removeprefix("tls:")
+        response = become_member(installation, config, primary, token_text, paths)
     except BaseException:
         # Without this cleanup, a repeated join would take the directory for an existing cloud.
         if not installation.exists:
             for directory in new_directories:
                 shutil.rmtree(directory, ignore_errors=True)
         raise
+    inherit_certificate(desired, response)
     save_joined(desired)
+    for warning in inheritance_warnings(installation, response):
+        click.echo(f"warning: {warning}", err=True)
     if not no_start and as_json:
         start(installation, detach=True)
         wait_for_managed_database(installation)
     if as_json:
-        url = object_url(config)
+        url = object_url(installation.config())
         facts = {"node": config.node, "staged_devices": len(paths), "object_url": url}
         click.echo(json.dumps({**facts, "started": not no_start}, indent=2))
         return
@@ -232,8 +241,8 @@ def wait_for_managed_database(installation: Installation) -> None:
 
 def become_member(
     installation: Installation, config: Config, address: str, token_text: str, paths: list[Path]
-) -> None:
-    """Join a cluster with a token and write this node's data directory.
+) -> wire.JoinResponse:
+    """Join a cluster with a token, write this node's data directory, and return the response.
 
     Raises:
         Refused: The token or request is invalid.
@@ -266,6 +275,7 @@ def become_member(
 
     pem, response = asyncio.run(request_join())
     store_join_response(installation, config, pem, response)
+    return response
 
 
 def store_join_response(
@@ -319,7 +329,7 @@ def store_join_response(
         msgspec.json.decode(response.secrets, type=Secrets),
     )
     if response.shared_items:
-        from noded.cluster_state.settings.local_copy import import_entries
+        from noded.cluster_state.settings.joining import import_entries
 
         import_entries(installation, response.shared_items)
 

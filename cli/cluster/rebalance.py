@@ -127,13 +127,27 @@ def describe(progress: RebalanceProgress, *, paused: bool) -> str:
     return f"{phase}{format_bytes(progress.left_bytes)} left{rate}{eta}"
 
 
+def show_outages(report: dict[str, Any], echo: Callable[[str], None]) -> None:
+    """Print the data that users cannot read or write now, given a report with `outages`."""
+    from apid.operate.effects import DATA_AVAILABLE
+
+    if not report["running"]:
+        echo("This node serves no data, because it is stopped.")
+        return
+    for sentence in report["outages"] or [DATA_AVAILABLE]:
+        echo(f"{sentence[0].upper()}{sentence[1:]}.")
+
+
 def show_health(report: dict[str, Any], echo: Callable[[str], None]) -> None:
     """Print a health report: missing replicas, their cause and the expected repair."""
     if not report["running"]:
         echo("The cloud is not running.")
         return
     for name in report["silent"]:
-        echo(f"Device {name} is unreachable: its data has one replica fewer until it returns.")
+        effect = (
+            "" if report.get("outages") else ": its data has one replica fewer until it returns"
+        )
+        echo(f"Device {name} is unreachable{effect}.")
     for name in report["failed"]:
         echo(
             f"Device {name} rejects writes, so handoff devices are in use: its disk has "

@@ -321,6 +321,7 @@ def replace(data: Path, *, device: str, accept_loss: bool) -> None:
 @json_option
 def status(data: Path, *, as_json: bool) -> None:
     """Show the epoch, placement quality, staged changes and under-replicated data."""
+    from apid.operate.effects import storage_effects
     from cli.cluster import rebalance
 
     _refresh(data)
@@ -332,7 +333,10 @@ def status(data: Path, *, as_json: bool) -> None:
         else []
     )
     staged = staged_changes(draft, newest.epoch)
-    report = health(rebalance.query_cluster(Installation(data), sample_twice))
+    live = rebalance.query_cluster(Installation(data), sample_twice)
+    report = health(live)
+    if live is not None:
+        report["outages"] = list(storage_effects(live.epoch, live.statuses.values()))
     goal, throttle = store.goal(), store.throttle()
     if as_json:
         _print_json(
@@ -350,6 +354,7 @@ def status(data: Path, *, as_json: bool) -> None:
             }
         )
     else:
+        rebalance.show_outages(report, click.echo)
         ring_view.show_status(draft, newest, reports, staged)
         rebalance.show_health(report, click.echo)
         if goal is not None:

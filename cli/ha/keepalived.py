@@ -103,7 +103,7 @@ def keepalived(data: Path, *, address: str, interface: str) -> None:
         click.echo(
             f"When keepalived runs, set `public_url` to {scheme}://{host}:{config.api_port} and "
             f"`public_object_url` to {scheme}://{host}:{config.object_port}. `ringstack env`, "
-            "links in e-mails and self-signed certificates then name the virtual IP.",
+            "links in e-mails and generated certificates then name the virtual IP.",
             err=True,
         )
 

@@ -7,7 +7,10 @@ from typing import Any
 
 import msgspec
 
+from apid.operate.ha_checks import database_findings
+from apid.operate.node_comparison import comparison_rows
 from apid.operate.ring_facts import node_loss_warnings
+from apid.operate.survey import Survey, survey_cloud
 from core.errors import RingstackError
 from core.installation import Installation
 from core.real import RealEnv
@@ -28,12 +31,38 @@ Status = dict[str, Any]
 
 async def query_status(installation: Installation) -> Status:
     """Return the document of `ha status --json`."""
+    if installation.config().cluster_listen is None:
+        return await _database_status(installation)
+    status, survey = await asyncio.gather(
+        _database_status(installation), survey_cloud(RealEnv(), installation)
+    )
+    return with_survey(status, survey)
+
+
+def with_survey(status: Status, survey: Survey) -> Status:
+    """Add the outages and the comparison of the nodes to the status of the database. Pure."""
+    findings = survey.comparison()
+    differences = [finding.text for finding in findings if not finding.good]
+    is_impaired = status["verdict"] == HEALTHY and (survey.outages or differences)
+    return status | {
+        "verdict": DEGRADED if is_impaired else status["verdict"],
+        "outages": survey.outages,
+        "availability": [finding.text for finding in survey.availability()],
+        "problems": status["problems"] + differences,
+        "warnings": status["warnings"] + [finding.text for finding in findings if finding.note],
+        "agreement": [f"{f.name}: {f.text}" for f in findings if f.good and not f.note],
+        "nodes": comparison_rows(survey.nodes),
+    }
+
+
+async def _database_status(installation: Installation) -> Status:
     config = installation.config()
     membership = Trust(installation.identity).membership() if config.cluster_listen else None
     status: Status = {
         "verdict": DISABLED,
         "problems": [],
         "warnings": [],
+        "outages": [],
         "primary_node": membership.keeper if membership else config.node,
         "database": MANAGED if is_managed(config.database) else EXTERNAL,
         "database_primary": "",
@@ -55,6 +84,11 @@ async def query_status(installation: Installation) -> Status:
                 for report in health.controllers
             ],
         }
+        status["warnings"] += [
+            f"{finding.name}: {finding.text}"
+            for finding in database_findings(health)
+            if finding.name.startswith("database disk")
+        ]
         if not membership.controllers:
             status["verdict"] = DISABLED
             status["problems"].append("`ringstack ha enable` has not finished: repeat it")
@@ -95,9 +129,19 @@ async def _external_status(installation: Installation, membership: Membership) -
 
 
 def format_status(status: Status) -> str:
-    """Return the table and the verdict for a result of `query_status`."""
-    if not status["controllers"] and not status["problems"]:
-        return "High availability is disabled; `ringstack ha enable` enables it."
+    """Return the effect on users, the table and the verdict for a result of `query_status`."""
+    lines = [f"availability: {text}" for text in status.get("availability", ())]
+    lines += status.get("agreement", ())
+    if status["controllers"] or status["verdict"] != DISABLED:
+        lines += _controller_lines(status)
+    else:
+        lines.append("High availability is disabled; `ringstack ha enable` enables it.")
+    lines += [f"  - {problem}" for problem in status["problems"]]
+    lines += [f"warning: {warning}" for warning in status["warnings"]]
+    return "\n".join(lines)
+
+
+def _controller_lines(status: Status) -> list[str]:
     width = max([len("controller"), *(len(row["name"]) for row in status["controllers"])])
     rows = [("controller", "node", "etcd", "PostgreSQL", "lag")]
     for row in status["controllers"]:
@@ -116,13 +160,14 @@ def format_status(status: Status) -> str:
     ]
     verdict = {
         HEALTHY: "the database is redundant" if status["warnings"] else "any one node may fail",
-        DEGRADED: "the APIs work, but may not survive another failure",
+        DEGRADED: (
+            "some requests fail, as described above"
+            if status.get("outages")
+            else "the APIs work, but may not survive another failure"
+        ),
         UNAVAILABLE: "the APIs cannot store changes",
         DISABLED: "the control plane depends on the primary node",
     }[status["verdict"]]
     if status["database"] == EXTERNAL:
         lines.append("The database is external; its own failover is not checked.")
-    lines.append(f"{status['verdict']}: {verdict}")
-    lines += [f"  - {problem}" for problem in status["problems"]]
-    lines += [f"warning: {warning}" for warning in status["warnings"]]
-    return "\n".join(lines)
+    return [*lines, f"{status['verdict']}: {verdict}"]

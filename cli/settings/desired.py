@@ -19,7 +19,7 @@ from core.settings.node import NodeSettings
 
 OPTION, ENVIRONMENT, FILE, DEFAULT = "option", "environment", "file", "default"
 RETAINED = "kept"  # The value of the last start, for a setting that has no other source.
-CLOUD = "cloud"  # The value of a shared setting with high availability, unless it has been edited.
+CLOUD = "cloud"  # The value of a shared setting, unless it has been edited.
 MISSPELLING_SIMILARITY = 0.85
 Struct = TypeVar("Struct", bound=msgspec.Struct)
 
@@ -65,7 +65,7 @@ class DesiredSettings:
         file: The settings file, including the options that are to be saved in it.
         options: The values from the command line.
         is_joining: The node is new, and will get its ring from a cluster.
-        shared: The cloud's shared settings, or None without high availability.
+        shared: The cloud's shared settings, or None on a single node.
     """
 
     def __init__(self, installation: Installation) -> None:
@@ -99,7 +99,7 @@ class DesiredSettings:
 
     def is_shared(self, key: str) -> bool:
         """Return True if a change of a setting applies to all nodes."""
-        return self.shared is not None and SETTINGS[key].is_shared
+        return self.shared is not None and key in self.shared.keys
 
     def ignored_variables(self) -> list[str]:
         """Return the keys of the shared settings whose variables contradict the cloud's values."""

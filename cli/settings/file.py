@@ -28,7 +28,7 @@ HEADER = """\
 # The options of `ringstack up` override the RINGSTACK_* environment variables, which override
 # this file. `ringstack up` saves its options here.
 #
-# With high availability, a change to a setting that is marked "Shared" applies to all nodes.
+# In a cluster, a change to a setting that is marked "Shared" applies to all nodes.
 """
 TABLE_LINE = re.compile(r"\s*\[\[?([\w\s.\"'-]+)\]\]?\s*(#.*)?$")
 KEY_LINE = re.compile(r"\s*([\w\s.\"'-]+)=")

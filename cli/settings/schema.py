@@ -17,7 +17,7 @@ import msgspec.inspect
 
 from core.installation import Config
 from core.settings.node import NodeSettings
-from core.settings.shared import DAEMONS_BY_FIELD
+from core.settings.shared import AUDIT_KEYS, DAEMONS_BY_FIELD
 
 VARIABLE_PREFIX = "RINGSTACK_"
 SHORTENED_SIMILARITY = 0.7  # Of one word of a name to the whole name, within the same table.
@@ -54,10 +54,17 @@ class Setting(NamedTuple):
         return self.key.rpartition(".")[2]
 
     @property
-    def is_shared(self) -> bool:
-        """True if all nodes have the same value when high availability is enabled."""
+    def field(self) -> str:
+        """The name under which `DAEMONS_BY_FIELD` lists the setting, if it is shared."""
+        if self.table == "log" and self.name in AUDIT_KEYS:
+            return "audit"
         first = self.key.partition(".")[0]
-        return (TABLES[first].attribute if self.table else first) in DAEMONS_BY_FIELD
+        return TABLES[first].attribute if self.table else first
+
+    @property
+    def is_shared(self) -> bool:
+        """True if the setting belongs to the cloud, and not to one node."""
+        return self.field in DAEMONS_BY_FIELD
 
     @property
     def variable(self) -> str:

@@ -1,4 +1,4 @@
-"""The shared settings in a node's `ringstack.toml`, when high availability is enabled.
+"""The shared settings in a node's `ringstack.toml`.
 
 The file can lag behind the cloud, because it may be read-only. A value in the file is therefore an
 edit only if it differs from the value that the file had when it was last applied or refreshed.
@@ -38,6 +38,7 @@ class SharedSettings:
     """A node's view of the cloud's shared settings.
 
     Attributes:
+        keys: The keys of the settings that this node shares at present.
         config: The applied configuration, with this node's unpublished changes.
         values: The same as values of the settings file.
         assigned: The keys that the current command sets, even if the file already has their values.
@@ -45,6 +46,11 @@ class SharedSettings:
 
     def __init__(self, installation: Installation, state: State) -> None:
         self._installation, self._state = installation, state
+        self.keys = tuple(
+            key
+            for key in SHARED_KEYS
+            if items.SETTING_PREFIX + SETTINGS[key].field not in state.unshared
+        )
         self.config = items.with_settings(installation.config(), state.proposals)
         self.values = applied_values(installation, self.config)
         self.assigned: set[str] = set()
@@ -57,6 +63,8 @@ class SharedSettings:
             return True
         if key in self._state.seen:
             return normalized(key, file.values) not in self._state.seen[key]
+        if key == "tls" and file.values.get("certificate"):  # The certificate implies the value.
+            return False
         # The applied value came from a variable, so the file's earlier value is unknown.
         if key in self._state.from_environment:
             return False
@@ -65,7 +73,8 @@ class SharedSettings:
     def changed_items(self, config: Config) -> dict[str, bytes | None]:
         """Return the items whose values in `config` are new."""
         old, new = items.setting_values(self.config), items.setting_values(config)
-        return {name: value for name, value in new.items() if value != old[name]}
+        names = [name for name in new if name not in self._state.unshared]
+        return {name: new[name] for name in names if new[name] != old[name]}
 
     def propose(self, config: Config, file: SettingsFile) -> None:
         """Hand the changes in `config` to the node daemon, after `file` has been saved.
@@ -74,7 +83,7 @@ class SharedSettings:
             Conflict: The cloud's value has changed since this object was created.
         """
         changes = self.changed_items(config)
-        edited = [key for key in SHARED_KEYS if self.is_edited(key, file)]
+        edited = [key for key in self.keys if self.is_edited(key, file)]
         with locked(self._installation):
             state = active_state(self._installation)
             if state is None or any(state.value(n) != self._state.value(n) for n in changes):
@@ -109,9 +118,9 @@ def refresh_file(installation: Installation) -> None:
         if not file.exists:  # The next command rebuilds the whole file.
             return
         file.check()
-        unedited = [key for key in SHARED_KEYS if not shared.is_edited(key, file)]
+        unedited = [key for key in shared.keys if not shared.is_edited(key, file)]
         before = _seen(unedited, file)
-        state.seen |= before
+        state.seen = {key: state.seen[key] for key in shared.keys if key in state.seen} | before
         write_state(installation, state)
         for key in unedited:
             value, setting = normalized(key, shared.values), SETTINGS[key]

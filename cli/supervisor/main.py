@@ -461,6 +461,7 @@ def lock(installation: Installation, *, reserve_space: bool = True) -> None:
         Ballast(installation.data).balance()
     installation.state_file.unlink(missing_ok=True)
     installation.stopping_file.unlink(missing_ok=True)
+    installation.clock_skew_file.unlink(missing_ok=True)
     # Recreate the file, because its owner identifies the user that runs the cloud.
     installation.pid_file.unlink(missing_ok=True)
     installation.pid_file.write_text(f"{os.getpid()}\n")

@@ -1,4 +1,4 @@
-"""The supervisor's response to changes of the shared settings, with high availability.
+"""The supervisor's response to changes of the shared settings.
 
 The node daemon writes the cloud's values to `config.json`. The supervisor restarts the daemons
 that have read the old values, and writes the new ones to `ringstack.toml`.
@@ -15,6 +15,7 @@ from cli.supervisor.daemon import Daemon
 from core.errors import Conflict, Refused, RingstackError, describe
 from core.installation import CONFIG, Config, Installation, public_addresses
 from core.settings.shared import DAEMONS_BY_FIELD
+from noded.cluster_state.settings.items import SETTING_PREFIX, setting_values
 
 log = logging.getLogger("ringstack.supervisor")
 
@@ -23,10 +24,11 @@ POLL_S = 0.5
 
 def affected_daemons(old: Config, new: Config) -> set[str]:
     """Return the kinds of daemon, such as `proxy`, that must restart to apply `new`."""
+    before, after = setting_values(old), setting_values(new)
     return {
         kind
         for field, kinds in DAEMONS_BY_FIELD.items()
-        if getattr(old, field) != getattr(new, field)
+        if before[SETTING_PREFIX + field] != after[SETTING_PREFIX + field]
         for kind in kinds
     }
 
@@ -49,7 +51,8 @@ async def follow(installation: Installation, daemons: Sequence[Daemon], applied:
             if (stamp := _stamp(installation)) == handled:
                 continue
             config = installation.config()
-            if public_addresses(config) != public_addresses(applied):
+            is_readdressed = public_addresses(config) != public_addresses(applied)
+            if is_readdressed or config.certificate != applied.certificate:
                 await asyncio.to_thread(_renew_certificate, installation)
             kinds, applied = affected_daemons(applied, config), config
             # One at a time, so that the other proxies keep serving.

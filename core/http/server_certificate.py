@@ -34,6 +34,12 @@ def tls_context(config: Config) -> ssl.SSLContext | None:
 
 def certificate_expiry(config: Config) -> dt.datetime | None:
     """Return the HTTPS certificate's expiry, or None if it is missing or unreadable."""
+    validity = certificate_validity(config)
+    return None if validity is None else validity[1]
+
+
+def certificate_validity(config: Config) -> tuple[dt.datetime, dt.datetime] | None:
+    """Return the start and the end of the HTTPS certificate's validity, or None without one."""
     if not config.certificate:
         return None
     from cryptography import x509  # Large, so only a cloud with a certificate loads it.
@@ -42,7 +48,7 @@ def certificate_expiry(config: Config) -> dt.datetime | None:
         loaded = x509.load_pem_x509_certificate(Path(config.certificate).read_bytes())
     except (OSError, ValueError):
         return None
-    return loaded.not_valid_after_utc
+    return loaded.not_valid_before_utc, loaded.not_valid_after_utc
 
 
 class ServerCertificate:

@@ -45,6 +45,11 @@ class Membership(msgspec.Struct, frozen=True):
     removed: tuple[str, ...] = ()
     controllers: tuple[str, ...] = ()
 
+    @property
+    def clock_arbiter(self) -> str:
+        """The node whose clock counts as right if there are only two, or else ""."""
+        return self.keeper if len(self.members) == 2 else ""
+
     def member(self, name: str) -> Member | None:
         """Return the member with the given name, or None."""
         return next((entry for entry in self.members if entry.name == name), None)

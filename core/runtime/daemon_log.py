@@ -12,6 +12,7 @@ import itertools
 import os
 from pathlib import Path
 
+from core.errors import RingstackError
 from core.installation import Installation
 from core.observability import audit, log, log_files
 from core.observability.audit import AUDIT
@@ -54,6 +55,9 @@ async def rotate_forever(path: Path, settings: LogSettings) -> None:
             if owns_output:
                 log_files.rotate_output(path, settings, env.wall_us())
             if count % CHECKS_PER_PRUNE == 0:
+                # The cloud's audit retention can change while this daemon runs.
+                with contextlib.suppress(RingstackError):  # The supervisor reports that error.
+                    settings = apply_settings(path) if count else settings
                 log_files.prune_daemon_log(path, settings, env.wall_us())
                 AUDIT.delete_expired(env.wall_us())
         if unsynced := AUDIT.take_unsynced():

@@ -52,7 +52,7 @@ class NodeSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     tls: Annotated[
         bool,
         Meta(
-            description="Serve HTTPS. Without `certificate`, the certificate is self-signed.",
+            description="Serve HTTPS. Without `certificate`, the cloud's own CA issues one.",
             extra={"option": "--tls"},
         ),
     ] = False

@@ -9,6 +9,7 @@ import msgspec
 HEALTHY, DEGRADED, UNAVAILABLE = "healthy", "degraded", "unavailable"
 PRIMARY, STANDBY = "primary", "standby"
 LAG_BYTES_MAX = 16 << 20  # One WAL segment.
+FULL_BYTES = 16 << 20  # With less free space, PostgreSQL cannot create its next WAL segment.
 
 
 class ControllerHealth(msgspec.Struct, frozen=True):
@@ -43,6 +44,11 @@ class ControllerHealth(msgspec.Struct, frozen=True):
     standbys: dict[str, str] = {}
     free_bytes: int = 0
     size_bytes: int = 0
+
+    @property
+    def is_full(self) -> bool:
+        """True if the disk of etcd and PostgreSQL is known to be full."""
+        return bool(self.size_bytes) and self.free_bytes < FULL_BYTES
 
 
 class Health(msgspec.Struct, frozen=True):
@@ -103,6 +109,9 @@ def assess(controllers: Sequence[ControllerHealth]) -> Health:
     elif not synchronous_standbys(primary):
         verdict = UNAVAILABLE
         problems.insert(0, "writes wait, because PostgreSQL has no synchronous standby")
+    elif primary.is_full:
+        verdict = UNAVAILABLE
+        problems.insert(0, f"the disk of the PostgreSQL primary on node {primary.name} is full")
     primary_name = "" if primary is None else primary.name
     return Health(verdict, tuple(problems), primary_name, tuple(controllers), lag_bytes)
 
@@ -121,6 +130,8 @@ def _problems_of(
     if report.problem:
         return [f"node {name}: {report.problem}"]
     problems = [] if report.has_etcd_quorum else [f"etcd on node {name} is down or has no quorum"]
+    if report.is_full and report is not primary:
+        problems.append(f"the disk of etcd and PostgreSQL on node {name} is full")
     if not report.role:
         problems.append(f"PostgreSQL on node {name} is not ready ({report.state})")
     elif primary is not None and report is not primary:

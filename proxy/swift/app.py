@@ -92,7 +92,7 @@ def is_bulk(call: Call) -> bool:
 class SwiftApi:
     """Handler for /v1/..., /auth/..., /info and /healthcheck.
 
-    The health check reports the result of `is_healthy`.
+    The health check fails while `health_problem` returns a reason.
     """
 
     def __init__(
@@ -101,12 +101,12 @@ class SwiftApi:
         env: Env,
         authenticator: Authenticator,
         *,
-        is_healthy: Callable[[], bool] = lambda: True,
+        health_problem: Callable[[], str] = str,
         quotas: Quotas | None = None,
     ) -> None:
         self._context = SwiftContext(store, env, authenticator, quotas or Quotas(store))
         self._auth = SwiftAuth(self._context, authenticator)
-        self._is_healthy = is_healthy
+        self._health_problem = health_problem
         self._info = msgspec.json.encode(info.capabilities(store.policies))
 
     async def handle(self, request: Request) -> Response:
@@ -138,11 +138,9 @@ class SwiftApi:
         if path == "/info":
             return self._info_response(request)
         if path == "/healthcheck":
-            if self._is_healthy():
-                return Response(200, [TEXT], b"OK")
-            return Response(
-                503, [TEXT, ("Retry-After", "1")], b"too few storage devices are reachable"
-            )
+            if problem := self._health_problem():
+                return Response(503, [TEXT, ("Retry-After", "1")], problem.encode())
+            return Response(200, [TEXT], b"OK")
         if path in {"/v1", "/v1.0"}:
             raise SwiftError(412, "Bad URL", html=True)
         raise SwiftError(404)

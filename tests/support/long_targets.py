@@ -290,7 +290,7 @@ TARGETS = {
     ),
     "ha-settings": Target(
         "Policies, shared settings, activity and login links across nodes",
-        "system/test_shared_settings.py",
+        "system/test_node_differences.py system/test_shared_settings.py",
     ),
     "ha-clients": Target(
         "High availability: the catalog, the virtual IP and floating IPs",

@@ -70,7 +70,8 @@ def test_status_shows_every_process_with_ports_and_memory(cloud: RunningCloud) -
     assert all("metrics" in row["ports"] for row in rows[1:])
     assert sum(row["pss_bytes"] for row in rows) <= PSS_BYTES_MAX
     table = cloud.command("status").splitlines()
-    assert len(table) == len(rows) + 2
+    assert len(table) == len(rows) + 3
+    assert "can be read and written" in table[0]
     assert "MiB" in table[-1]
 
 

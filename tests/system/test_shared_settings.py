@@ -13,6 +13,7 @@ import requests
 
 from core.errors import Unavailable
 from noded.cluster_state.activation import activate
+from noded.cluster_state.settings.state import read_state
 from tests.support.ha_lab import Api, HaLab, Machine, until
 from tests.support.postgres import PostgresServer
 
@@ -46,6 +47,11 @@ def rejects_weak_passwords(api: Api, machine: Machine) -> bool:
         return api.at(machine).request("POST", "/identity/v3/users", body).status_code == 400
     except requests.ConnectionError:  # The API process is restarting.
         return False
+
+
+def follows_the_database(machine: Machine) -> bool:
+    state = read_state(machine.installation)
+    return state is not None and not state.unshared
 
 
 def doctor(machine: Machine) -> str:
@@ -82,10 +88,7 @@ def test_a_change_on_one_node_applies_on_all_nodes(tmp_path: Path, server: Postg
         first, second, third = lab.nodes
         api = first.api()
         asyncio.run(activate(first.installation, [machine.name for machine in lab.nodes]))
-        marker = "policy/README"
-        wait_for(
-            "activation", lambda: all((m.installation.data / marker).exists() for m in lab.nodes)
-        )
+        wait_for("activation", lambda: all(map(follows_the_database, lab.nodes)))
         check_activity_and_login_links(api, lab)
 
         third.command("password")

@@ -28,6 +28,8 @@ async def nodes(context: PageRequest) -> Response:
         context,
         "nodes.html",
         nodes=node_report["nodes"],
+        outages=node_report["outages"],
+        comparison=node_report["comparison"],
         here_node=node_report["node"],
         processes=node_report["processes"],
         hosts={host["hypervisor_hostname"]: host for host in hosts},

@@ -13,13 +13,20 @@ from typing import Any
 import msgspec
 
 from core.errors import Refused
-from core.installation import Config
-from core.settings.shared import DAEMONS_BY_FIELD
+from core.installation import GENERATED_CERTIFICATE, Config
+from core.settings.log import LogSettings
+from core.settings.shared import AUDIT_KEYS, DAEMONS_BY_FIELD, PROTECTIONS
 
 POLICY_PREFIX, SETTING_PREFIX = "policy/", "settings/"
 FEDERATION, CERTIFICATE, PASSWORD = "federation.yaml", "tls/shared.pem", "administrator"
 FILE_BYTES_MAX = 256 * 1024
 SETTINGS = tuple(SETTING_PREFIX + field for field in DAEMONS_BY_FIELD)
+TLS, AUDIT = f"{SETTING_PREFIX}tls", f"{SETTING_PREFIX}audit"
+PROTECTED = frozenset(SETTING_PREFIX + field for field in PROTECTIONS)
+SHARED_FORMAT = 6  # Introduced `NEWER_ITEMS`, and the sharing without high availability.
+NEWER_ITEMS = (TLS, AUDIT)
+# Without high availability, each node has its own address, and only the primary node has logins.
+DATABASE_ITEMS = (f"{SETTING_PREFIX}public_url", f"{SETTING_PREFIX}public_object_url", PASSWORD)
 _POLICY_FILE = re.compile(r"policy/[A-Za-z0-9][A-Za-z0-9_-]{0,63}\.yaml")
 _FIELDS = {SETTING_PREFIX + field.name: field for field in msgspec.structs.fields(Config)}
 
@@ -40,6 +47,8 @@ def label(name: str) -> str:
     """Return an item's name as the operator knows it."""
     if name == PASSWORD:
         return "the administrator's stored password"
+    if name == AUDIT:
+        return " and ".join(f"log.{key}" for key in AUDIT_KEYS)
     return name.removeprefix(SETTING_PREFIX).removesuffix("_settings")
 
 
@@ -53,8 +62,16 @@ def setting_values(config: Config) -> dict[str, bytes | None]:
 
     A table omits its defaults, so that an older release can read it unless a new key is set.
     """
-    values: dict[str, bytes | None] = {}
-    for name in SETTINGS:
+    audit = {
+        key: getattr(config.log, key)
+        for key in AUDIT_KEYS
+        if getattr(config.log, key) != getattr(LogSettings(), key)
+    }
+    values: dict[str, bytes | None] = {
+        TLS: b"true" if config.certificate else None,
+        AUDIT: msgspec.json.encode(audit, order="sorted") if audit else None,
+    }
+    for name in [name for name in SETTINGS if name not in values]:
         value, default = getattr(config, _FIELDS[name].name), _default(name)
         is_default = value == default
         if isinstance(value, msgspec.Struct):
@@ -66,13 +83,25 @@ def setting_values(config: Config) -> dict[str, bytes | None]:
 
 def with_settings(config: Config, values: Values) -> Config:
     """Return a configuration with the settings among `values`, or raise Refused."""
-    fields = {}
+    fields: dict[str, Any] = {}
     for name in values.keys() & SETTINGS:
-        field, value = _FIELDS[name], values[name]
         try:
-            fields[field.name] = (
-                _default(name) if value is None else msgspec.json.decode(value, type=field.type)
-            )
+            fields |= _decode(config, name, values[name])
         except msgspec.MsgspecError as error:
             raise Refused("BadSettings", str(error)) from None
     return msgspec.structs.replace(config, **fields)
+
+
+def _decode(config: Config, name: str, value: bytes | None) -> dict[str, Any]:
+    if name == TLS:
+        if bool(value) == bool(config.certificate):
+            return {}
+        certificate, key = GENERATED_CERTIFICATE if value else ("", "")
+        return {"certificate": certificate, "certificate_key": key}
+    if name == AUDIT:
+        shared = msgspec.json.decode(value or b"{}", type=LogSettings)
+        audit = {key: getattr(shared, key) for key in AUDIT_KEYS}
+        return {"log": msgspec.structs.replace(config.log, **audit)}
+    field = _FIELDS[name]
+    decoded = _default(name) if value is None else msgspec.json.decode(value, type=field.type)
+    return {field.name: decoded}

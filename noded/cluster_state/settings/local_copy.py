@@ -14,20 +14,21 @@ from typing import NamedTuple
 import msgspec
 
 from core.errors import Refused
+from core.format_record import is_active
 from core.installation import Config, Installation, public_addresses
 from core.real import make_directory, sync_directory, write_durably
 from noded.cluster_state.settings import items
 from noded.cluster_state.settings.items import CERTIFICATE, FEDERATION, PASSWORD, POLICY_PREFIX
-from noded.cluster_state.settings.merge import Action, Entry, decide
+from noded.cluster_state.settings.merge import Action, Entry, decide, decide_unshared
 from noded.cluster_state.settings.state import (
     State,
     active_state,
     copies_directory,
-    locked,
     state_path,
     write_if_changed,
     write_state,
 )
+from noded.cluster_state.settings.validation import check_file
 from ring.store import RingStore
 
 log = logging.getLogger("ringstack.noded")
@@ -63,6 +64,26 @@ class Step(NamedTuple):
     action: Action
     local: bytes | None
     row: Entry
+
+
+class Scope(NamedTuple):
+    """The extent to which a node shares items.
+
+    Attributes:
+        excluded: The items that the cloud does not share at present.
+        keeps_differences: See `merge.decide_unshared`. This holds for the nodes of a cluster that
+            an earlier release ran with separate settings.
+    """
+
+    excluded: frozenset[str]
+    keeps_differences: bool
+
+
+def scope_of(installation: Installation, *, has_database: bool) -> Scope:
+    """Return a node's scope. `has_database` is True if the rows are in the database."""
+    newer = () if is_active(installation, items.SHARED_FORMAT) else items.NEWER_ITEMS
+    excluded = frozenset((*newer, *(() if has_database else items.DATABASE_ITEMS)))
+    return Scope(excluded, keeps_differences=not has_database)
 
 
 def _read(installation: Installation, name: str) -> bytes | None:
@@ -119,28 +140,82 @@ def new_state(installation: Installation) -> State:
     return State(initial=items.setting_values(config), from_environment=config.from_environment)
 
 
+def first_values(installation: Installation, scope: Scope) -> tuple[items.Values, Files]:
+    """Return the values of a cloud's first rows, and their scan. The caller holds the lock.
+
+    An invalid file is omitted, and reported later. `items.NEWER_ITEMS` get a row even for their
+    defaults, so that a missing row identifies a cloud that an older release has seeded.
+    """
+    files = scan(installation)
+    values = {
+        name: value
+        for name, value in applied_values(installation).items()
+        if name not in scope.excluded and (value is not None or name in items.NEWER_ITEMS)
+    }
+    for name, content in files.contents.items():
+        with contextlib.suppress(Refused):
+            check_file(name, content)
+            values[name] = content
+    return values, files
+
+
+def store_seeded(
+    installation: Installation, scope: Scope, files: Files, rows: dict[str, Entry]
+) -> None:
+    """Record that the rows hold this node's `first_values`. The caller holds the lock."""
+    state = active_state(installation) or new_state(installation)
+    applied = items.setting_values(installation.config())
+    state.initial |= {name: applied[name] for name in state.unshared & applied.keys()}
+    state.base, state.unshared = dict(rows), scope.excluded
+    store(installation, state, files)
+
+
 def compare(
-    installation: Installation, state: State | None, files: Files, rows: Mapping[str, Entry]
+    installation: Installation,
+    state: State | None,
+    files: Files,
+    rows: Mapping[str, Entry],
+    scope: Scope,
 ) -> list[Step]:
     """Return the step for every item that this release knows and that the node can read."""
     values = applied_values(installation)
     if state is not None:
-        values = {name: state.value(name) for name in values}
+        values |= {name: state.value(name) for name in values.keys() - state.unshared}
     values |= files.contents
     # Otherwise the directory was lost, emptied, or replaced with a copy from another time or node.
     is_policy_intact = state is not None and files.marker == marker_for(state.base)
     steps = []
-    for name in sorted({*values, *rows, *(state.base if state else ())} - files.unusable.keys()):
+    names = {*values, *rows, *((*state.base, *state.unshared) if state else ())}
+    for name in sorted(filter(items.is_known, names - files.unusable.keys())):
         local, row = values.get(name), rows.get(name, Entry())
-        base = None if state is None else state.base.get(name, Entry())
+        if state is None or name in state.unshared or name in scope.excluded:
+            steps.append(Step(name, _first_action(name, local, row, scope), local, row))
+            continue
+        base: Entry | None = state.base.get(name, Entry())
         # Without the certificate, the nodes that serve it could not start.
         if (name.startswith(POLICY_PREFIX) and not is_policy_intact) or (
             name == CERTIFICATE and local is None
         ):
             base = None
-        if items.is_known(name):
-            steps.append(Step(name, decide(base, local, row), local, row))
+        steps.append(Step(name, decide(base, local, row), local, row))
     return steps
+
+
+def _first_action(name: str, local: bytes | None, row: Entry, scope: Scope) -> Action:
+    if name in scope.excluded:
+        return Action.KEEP
+    if name in items.NEWER_ITEMS and not row.version and local is not None:
+        return Action.PUBLISH  # The cloud has no value yet.
+    is_protected = name in items.PROTECTED or name == items.AUDIT
+    keeps = scope.keeps_differences or (is_protected and local is not None)
+    return decide_unshared(local, row, keeps_differences=keeps)
+
+
+def mark_shared(state: State, step: Step) -> None:
+    """Record that the node shares an item from now on, starting from the step's local value."""
+    if step.name in state.unshared and step.name in items.SETTINGS:
+        state.initial[step.name] = step.local
+    state.unshared -= {step.name}
 
 
 def store(installation: Installation, state: State, files: Files | None) -> None:
@@ -165,8 +240,11 @@ def apply(installation: Installation, state: State, files: Files, steps: list[St
         OSError: A file cannot be written.
     """
     for step in steps:
-        if step.action is Action.PUBLISH:
+        if step.action is Action.KEEP:
+            state.unshared |= {step.name}
+        if step.action in {Action.PUBLISH, Action.KEEP}:
             continue
+        mark_shared(state, step)
         if step.action is Action.DISPLACE:
             _keep_copy(installation, step.name, step.local)
         if step.action is not Action.RECORD and items.is_file(step.name):
@@ -211,7 +289,10 @@ def _apply_settings(installation: Installation, state: State) -> Iterator[str]:
     accepted = {}
     for name, applied in applied_values(installation).items():
         value = state.value(name)
-        if value == applied:
+        if value == applied or name in state.unshared:
+            continue
+        if name == items.TLS and installation.has_operator_certificate(installation.config()):
+            state.unshared |= {name}  # The node's `certificate` setting still requires HTTPS.
             continue
         if name == PASSWORD and value is not None:
             secrets = msgspec.structs.replace(installation.secrets(), key=value.decode())
@@ -239,21 +320,3 @@ def _check_storage_classes(installation: Installation, config: Config) -> None:
         from proxy.s3.storage_class import validate_mapping
 
         validate_mapping(config.storage_classes, epoch.policies)
-
-
-def export_entries(installation: Installation) -> dict[str, tuple[int, bytes | None]]:
-    """Return the synchronized rows for a joining node, or none without high availability."""
-    state = active_state(installation)
-    base = {} if state is None else state.base
-    return {name: (entry.version, entry.value) for name, entry in base.items()}
-
-
-def import_entries(
-    installation: Installation, exported: Mapping[str, tuple[int, bytes | None]]
-) -> None:
-    """Give a joining node the result of another node's `export_entries`. Raises OSError."""
-    entries = {name: Entry(*pair) for name, pair in exported.items()}
-    with locked(installation):
-        files = scan(installation)
-        steps = compare(installation, None, files, entries)
-        apply(installation, new_state(installation), files, steps)

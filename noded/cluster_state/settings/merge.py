@@ -21,6 +21,7 @@ class Action(enum.Enum):
     PUBLISH = enum.auto()  # Write the local value to the row.
     ADOPT = enum.auto()  # Replace the local value, which has no edit.
     DISPLACE = enum.auto()  # Keep a copy of the local value, and then replace it.
+    KEEP = enum.auto()  # Leave the local value, which this node does not share.
 
 
 def decide(base: Entry | None, local: bytes | None, row: Entry) -> Action:
@@ -42,3 +43,18 @@ def decide(base: Entry | None, local: bytes | None, row: Entry) -> Action:
         return Action.PUBLISH if row == base else Action.DISPLACE
     # A lower version means that the database was restored, so the local value may be its only copy.
     return Action.DISPLACE if row.version <= base.version and local is not None else Action.ADOPT
+
+
+def decide_unshared(local: bytes | None, row: Entry, *, keeps_differences: bool) -> Action:
+    """Return the step for an item that a node has never shared.
+
+    Args:
+        local: The node's value.
+        row: The current row.
+        keeps_differences: A value that the operator has set on this node stays in effect, because
+            the cloud's value may be weaker. A default is replaced, but with a copy, which
+            `ringstack doctor` reports.
+    """
+    if local == row.value or not keeps_differences:
+        return decide(None, local, row)
+    return Action.DISPLACE if local is None else Action.KEEP

@@ -16,9 +16,11 @@ from typing import Any
 import msgspec
 
 from core.errors import Conflict, Corrupt
+from core.format_record import is_active
 from core.installation import Installation
 from core.real import make_directory, write_durably
 from core.rpc.mtls import Trust
+from noded.cluster_state.settings.items import NEWER_ITEMS, SHARED_FORMAT
 from noded.cluster_state.settings.merge import Entry
 
 LOCK_TIMEOUT_S = 30.0
@@ -34,6 +36,8 @@ class State(msgspec.Struct):
         initial: The node's settings before its first synchronization.
         from_environment: The keys of the initial settings that were not in `ringstack.toml`.
         seen: For keys of `ringstack.toml`, the values that are not edits (`cli.settings.shared`).
+        unshared: The items for which the node has its own value. The default describes a record
+            that an older release has written.
     """
 
     base: dict[str, Entry] = {}
@@ -41,6 +45,7 @@ class State(msgspec.Struct):
     initial: dict[str, bytes | None] = {}
     from_environment: tuple[str, ...] = ()
     seen: dict[str, list[Any]] = {}
+    unshared: frozenset[str] = frozenset(NEWER_ITEMS)
 
     def value(self, name: str) -> bytes | None:
         """Return the value that this node applies for an item that is not a file."""
@@ -72,9 +77,13 @@ def copies_directory(installation: Installation) -> Path:
 
 
 def is_sharing(installation: Installation) -> bool:
-    """Return True if high availability is enabled, so that the shared items are rows."""
-    is_clustered = installation.exists and installation.config().cluster_listen is not None
-    return is_clustered and bool(Trust(installation.identity).membership().controllers)
+    """Return True if the shared items are rows, which they are once a second node has joined."""
+    if not installation.exists or installation.config().cluster_listen is None:
+        return False
+    membership = Trust(installation.identity).membership()
+    if membership.controllers or state_path(installation).exists():
+        return True
+    return len(membership.members) > 1 and is_active(installation, SHARED_FORMAT)
 
 
 def read_state(installation: Installation) -> State | None:
@@ -90,8 +99,8 @@ def read_state(installation: Installation) -> State | None:
 
 def active_state(installation: Installation) -> State | None:
     """Return the record if this node currently follows the rows. Raises Corrupt."""
-    is_active = state_path(installation).exists() and is_sharing(installation)
-    return read_state(installation) if is_active else None
+    is_following = state_path(installation).exists() and is_sharing(installation)
+    return read_state(installation) if is_following else None
 
 
 def write_state(installation: Installation, state: State) -> None:

@@ -12,6 +12,7 @@ from click.testing import CliRunner
 
 from cli.cloud import self_signed
 from cli.cloud.apply_settings import apply_settings, resolve
+from cli.cloud.certificate_bundle import bundle_path
 from cli.cloud.env import local_variables, variables
 from cli.cloud.init_data_dir import install
 from cli.cloud.public_address import public_options
@@ -52,7 +53,7 @@ def test_self_signed_tls_can_be_enabled_and_disabled(cloud: Installation) -> Non
     former = public_addresses(cloud.config())
     values = apply_options(cloud, tls=True)
     assert values["AWS_ENDPOINT_URL"].startswith("https://")
-    assert values["OS_CACERT"] == values["AWS_CA_BUNDLE"] == str(cloud.generated_certificate[0])
+    assert values["OS_CACERT"] == values["AWS_CA_BUNDLE"] == str(bundle_path(cloud))
     assert cloud.generated_certificate[0].read_text().startswith("-----BEGIN CERTIFICATE")
     assert local_variables(cloud)["AWS_ENDPOINT_URL"].startswith("http://")
     assert set(cloud.config().former) == set(former)
@@ -66,7 +67,7 @@ def test_self_signed_certificate_moves_with_the_cloud(cloud: Installation) -> No
     apply_options(cloud, tls=True)
     moved = Installation(cloud.data.rename(cloud.data.with_name("elsewhere")))
     assert tls_context(moved.config()) is not None
-    assert variables(moved, moved.secrets())["OS_CACERT"] == str(moved.generated_certificate[0])
+    assert variables(moved, moved.secrets())["OS_CACERT"] == str(bundle_path(moved))
     files = [Path(shutil.copy(source, moved.data.parent)) for source in moved.generated_certificate]
     apply_options(moved, certificate=files[0], certificate_key=files[1])
     moved_back = Installation(moved.data.rename(cloud.data))
@@ -138,4 +139,4 @@ def test_clouds_yaml_includes_the_ca_certificate(cloud: Installation) -> None:
     apply_options(cloud, tls=True)
     command = ["env", "--data", str(cloud.data), "--format", "clouds.yaml"]
     output = CliRunner().invoke(main, command).output
-    assert output.count(f"cacert: {cloud.generated_certificate[0]}") == 3
+    assert output.count(f"cacert: {bundle_path(cloud)}") == 3

@@ -318,6 +318,10 @@ def test_messages_match_the_documentation() -> None:
             "AUTHORITY_KEY",
             "REMOVE_NODE",
             "ROTATE_KEYS",
+            "REPORT",
+            "READ_SETTINGS",
+            "WRITE_SETTINGS",
+            "BACKUP_STATUS",
         )
     }
     documented_fields = {name: (body, reply) for name, _, body, reply in rows}

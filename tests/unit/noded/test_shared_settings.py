@@ -21,7 +21,9 @@ from cli.settings.file import SettingsFile
 from cli.settings.schema import Values
 from cli.settings.shared import refresh_file
 from core.errors import Refused, Unavailable
+from core.format_record import write_formats
 from core.installation import Config, Installation, Secrets
+from core.shared_format import FormatState
 from core.sql.database import Connection, Database
 from core.sql.schema_upgrade import migrate
 from noded.cluster_state import documents
@@ -29,7 +31,8 @@ from noded.cluster_state.migrations import SCHEMA
 from noded.cluster_state.settings import state
 from noded.cluster_state.settings.items import CERTIFICATE
 from noded.cluster_state.settings.rows import Rows
-from noded.cluster_state.settings.sync import Synchronizer, seed
+from noded.cluster_state.settings.sync import DatabaseRows, seed
+from noded.cluster_state.settings.synchronizer import Synchronizer
 from noded.cluster_state.settings.validation import check_file
 
 POLICY, DENY, ALLOW = "policy/network.yaml", 'create_network: "!"\n', 'create_network: "@"\n'
@@ -47,7 +50,7 @@ class Node(Installation):
         self.write(config, SECRETS)
         self.settings_file.touch(0o600)
         self.database, self.runner = database, runner
-        self.synchronizer = Synchronizer(self, database)
+        self.synchronizer = Synchronizer(self, DatabaseRows(self, database))
 
     def put(self, name: str, text: str) -> None:
         (self.data / name).write_text(text)
@@ -241,3 +244,26 @@ def test_row_is_applied_only_after_an_acknowledged_write(
     assert second.get(POLICY) == DENY
     settle(second)
     assert second.get(POLICY) == ALLOW
+
+
+def test_https_of_one_node_spreads_once_every_node_is_upgraded(nodes: tuple[Node, Node]) -> None:
+    """The rows were seeded by a release that did not share `tls`."""
+    first, second = nodes
+    second.edit_settings({"tls": True})
+    second.write_config(desired_config(resolve(second, {})))
+    settle(second, first)
+    assert [bool(node.config().certificate) for node in nodes] == [False, True]
+    for node in nodes:
+        write_formats(node, FormatState(active=6, promised=6))
+    settle(first, second, first)
+    first.up()
+    settle(first, second)
+    assert [bool(node.config().certificate) for node in nodes] == [True, True]
+
+
+def test_activation_does_not_end_the_encryption_on_a_node(nodes: tuple[Node, Node]) -> None:
+    first, second = nodes
+    second.write_config(msgspec.structs.replace(second.config(), encrypt_objects=True))
+    settle(second, first)
+    assert [node.config().encrypt_objects for node in nodes] == [False, True]
+    assert "keeps its own value of encrypt_objects" in second.doctor()

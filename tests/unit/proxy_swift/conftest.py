@@ -42,13 +42,13 @@ class Site:
         """Start the server. `over` wraps the in-memory store for the Swift API."""
         self.env = RealEnv()
         self.store = MemoryStore(self.env.wall_us, POLICIES)
-        self.is_healthy = True
+        self.health_problem = ""
         authenticator = StaticAuthenticator(self.env, CREDENTIALS)
         self.front = SwiftApi(
             over(ArchivingStore(self.store, self.env), self.env),
             self.env,
             authenticator,
-            is_healthy=lambda: self.is_healthy,
+            health_problem=lambda: self.health_problem,
         )
         self.credentials = CREDENTIALS
         self.loop = asyncio.new_event_loop()

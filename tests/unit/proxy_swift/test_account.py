@@ -7,6 +7,8 @@ import xml.etree.ElementTree as ET
 
 import pytest
 
+from core.node_health import NO_QUORUM
+
 
 @pytest.fixture
 def three(swift):
@@ -144,10 +146,10 @@ def test_info_and_healthcheck_need_no_token(swift):
 
 def test_healthcheck_fails_if_too_few_devices_are_reachable(swift, site):
     """Load balancers then send clients to other nodes until this one recovers."""
-    site.is_healthy = False
+    site.health_problem = NO_QUORUM
     response = swift.request("GET", "/healthcheck")
     assert (response.status, response.body) == (503, b"too few storage devices are reachable")
-    site.is_healthy = True
+    site.health_problem = ""
     assert swift.request("GET", "/healthcheck").status == 200
 
 
