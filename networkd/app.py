@@ -8,6 +8,7 @@ from core.api.app import ApiConventions
 from core.api.route import Route
 from core.service.context import CatalogEntry, ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
+from networkd import purge
 from networkd.api.address_groups import AddressGroups
 from networkd.api.agents import Agents
 from networkd.api.discovery import Discovery
@@ -76,4 +77,6 @@ API = ApiDefinition(
     [CatalogEntry("network", "neutron")],
     ApiConventions(error_response),
 )
-DEFINITION = ServiceDefinition(open_service, [API], SCHEMA, heartbeat_column=HOSTS.c.heartbeat_us)
+DEFINITION = ServiceDefinition(
+    open_service, [API], SCHEMA, loops=[purge.run_forever], heartbeat_column=HOSTS.c.heartbeat_us
+)

@@ -27,6 +27,7 @@ from queued.storage.project import Project
 from queued.storage.project_log import Backend
 from queued.throttle import Throttle
 from store.concurrent import map_concurrently
+from volume import shared_log
 from volume.objects import Objects
 
 log = logging.getLogger("ringstack.queue")
@@ -153,6 +154,19 @@ class QueueService:
             if len(page) < LIST_PAGE_SIZE:
                 return project_ids
 
+    async def delete_log(self, project_id: str) -> None:
+        """Delete the log and the container of a deleted project. Repeat the call after an error.
+
+        Other nodes that have loaded the project unload it after `UNLOAD_AFTER_S`.
+        """
+        try:
+            await shared_log.delete_manifest(self.backend.objects, project_id)
+        finally:
+            if (project := self.projects.pop(project_id, None)) is not None:
+                del self._compactors[project_id]
+                project.close()
+        await shared_log.delete_container(self.backend.objects, project_id)
+
     def close(self) -> None:
         """Stop the workers and fail the operations in progress."""
         for worker in self.workers:
@@ -165,7 +179,7 @@ class QueueService:
             worker.on_commit(project, entry)
 
     async def _maintain_project(self, project_id: str) -> None:
-        project = self.project(project_id)
+        project, compactor = self.project(project_id), self._compactors[project_id]
         try:
             while await project.run(self._expire):
                 pass
@@ -173,7 +187,7 @@ class QueueService:
                 project.log.state.forget_expired(project.log.now_ms())
             for worker in self.workers:
                 await worker.maintain(project)
-            await self._compactors[project_id].run_pass()
+            await compactor.run_pass()
         except _ClockUnconfirmed:
             # Any entry, such as a delivery's lease, would make the time permanent.
             log.debug("maintenance of project %s waits until the clock is confirmed", project_id)

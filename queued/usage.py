@@ -1,18 +1,19 @@
 """Quotas, queue depths and the deletion of a project, for other daemons and for metrics.
 
 The internal API has three routes at `/usage/PROJECT_ID`. GET returns the quotas and the depths. PUT
-takes limits by resource, where null restores the default. DELETE deletes everything in the project.
+takes limits by resource, where null restores the default. DELETE deletes the project with its log.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from functools import partial
 from typing import Any, get_args
 
 import msgspec
 
-from core.errors import RingstackError
+from core.errors import Corrupt, RingstackError
 from core.http.message import Request, Response
 from core.observability import damage
 from core.observability import metric_catalog as catalog
@@ -21,6 +22,9 @@ from queued.engine.message_index import MessageIndex
 from queued.engine.state import Table
 from queued.engine.transaction import Resource, Transaction
 from queued.service import QueueService
+from queued.storage.project import Project
+
+log = logging.getLogger("ringstack.queue")
 
 USAGE_PATH = "/usage/"
 JSON = ("Content-Type", "application/json")
@@ -39,12 +43,22 @@ class UsageApi:
             if request.method == "PUT":
                 limits = msgspec.json.decode(body, type=dict[Resource, int | None])
                 await project.run(partial(set_limits, limits=limits))
-            while request.method == "DELETE" and await project.run(delete_everything):
-                pass
+            elif request.method == "DELETE":
+                await self._delete(project)
+                project = self._service.project(project.id)
             return Response(200, [JSON], msgspec.json.encode(await project.run(usage)))
         except RingstackError as error:
             document = {"code": error.code, "message": error.message}
             return Response(503, [JSON], msgspec.json.encode(document))
+
+    async def _delete(self, project: Project) -> None:
+        try:
+            # These entries stop the deliveries, also on a node that still has the project loaded.
+            while await project.run(delete_everything):
+                pass
+        except Corrupt as error:
+            log.warning("deleting the damaged log of project %s: %s", project.id, error.message)
+        await self._service.delete_log(project.id)
 
 
 def usage(transaction: Transaction) -> dict[str, Any]:

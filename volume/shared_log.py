@@ -14,8 +14,10 @@ Telemetry's point store and the queue service keep their state in such logs.
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import logging
+from functools import partial
 from typing import Generic, Protocol, TypeVar
 
 from core.errors import Corrupt, NotFound, PreconditionFailed
@@ -40,6 +42,21 @@ def entry_name(number: int) -> str:
 def entry_number(name: str) -> int:
     """Return the number of the log entry with the given object name."""
     return int(name.removeprefix(LOG), 16)
+
+
+async def delete_manifest(objects: Objects, container: str) -> None:
+    """Start the deletion of a log. A process that loads the log afterwards finds none."""
+    with contextlib.suppress(NotFound):
+        await objects.remove(container, MANIFEST)
+
+
+async def delete_container(objects: Objects, container: str) -> None:
+    """Finish the deletion of a log after `delete_manifest`, or raise Conflict if it is in use."""
+    with contextlib.suppress(NotFound):
+        while names := await objects.names(container, "", "", LIST_PAGE_SIZE):
+            remove = partial(objects.remove, container)
+            await map_concurrently(names, remove, concurrency=CONCURRENT_READS)
+    await objects.drop(container)
 
 
 class AppendResult(enum.Enum):

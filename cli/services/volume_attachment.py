@@ -284,6 +284,8 @@ def remove_device(installation: Installation, attachment: LocalAttachment) -> No
             os.kill(attachment.pid, signal.SIGTERM)
     if directory.is_dir():
         directory.rmdir()
+    if attachment.device:  # After a failed attachment, the error message refers to the log.
+        _log_path(installation, attachment).unlink(missing_ok=True)
     attachment.device, attachment.pid = "", 0
 
 

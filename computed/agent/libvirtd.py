@@ -23,6 +23,7 @@ import logging
 import os
 import shutil
 import signal
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from urllib.parse import quote
@@ -39,6 +40,7 @@ POLL_S = 0.05
 STOP_TIMEOUT_S = 10.0
 SUPERVISE_EVERY_S = 5.0
 LOG_BYTES_MAX = 2 << 20  # Size at which a guest's log is rotated.
+GUEST_LOG_KEEP_S, PRUNE_EVERY_S = 7 * 86_400, 3600.0
 LOG_BACKUPS = 1  # Number of rotated logs to keep.
 DAEMON_LOG_BYTES_MAX = 8 << 20
 WORKERS_MAX = 1024  # libvirtd starts its threads on demand. A hung guest occupies a few.
@@ -137,6 +139,7 @@ class Libvirtd:
         self._shared = shared
         self._directory = directory
         self._namespace = namespace
+        self._pruned_s = time.monotonic()
         self._pid_file = directory / "libvirtd.pid"
         self._logger_pid_file = directory / "virtlogd.pid"
         self.socket = directory / "sock" / "libvirt-sock"
@@ -269,6 +272,21 @@ class Libvirtd:
                 with contextlib.suppress(OSError):
                     if path.stat().st_size > DAEMON_LOG_BYTES_MAX:
                         os.truncate(path, 0)
+            if time.monotonic() - self._pruned_s >= PRUNE_EVERY_S:
+                self._pruned_s = time.monotonic()
+                await asyncio.to_thread(self.prune_guest_logs, time.time())
+
+    def prune_guest_logs(self, now_s: float) -> None:
+        """Delete the QEMU logs of former guests after `GUEST_LOG_KEEP_S`. libvirt never does."""
+        for path in (self._directory / "log" / "qemu").glob("*.log*"):
+            definition = f"{path.name.partition('.log')[0]}.xml"
+            if any(
+                (self._directory / kind / "qemu" / definition).exists() for kind in ("etc", "run")
+            ):
+                continue
+            with contextlib.suppress(FileNotFoundError):
+                if path.stat().st_mtime < now_s - GUEST_LOG_KEEP_S:
+                    path.unlink()
 
     async def stop(self) -> None:
         """Stop both daemons. Running guests keep running."""

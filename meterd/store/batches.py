@@ -22,7 +22,7 @@ from urllib.parse import quote, unquote
 import msgspec
 
 from core.env import Env
-from core.errors import Corrupt, NotFound, PreconditionFailed, RingstackError
+from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, RingstackError
 from core.telemetry.batches import digest
 from meterd.contract import SignedBatch
 from store.concurrent import map_concurrently
@@ -231,17 +231,40 @@ class RingBatches:
         return True
 
     async def purge_expired(self, container: str) -> None:
-        """Delete the objects created by `join` whose batches are all past the retention period."""
+        """Delete the objects created by `join` whose batches are all past the retention period.
+
+        If a host's newest batch has expired too, delete all of its batches and its container.
+        """
         if not self._keep_s:
             return
         cutoff_us = self._env.wall_us() - self._keep_s * SECOND_US
+        new = [object_name async for object_name in self._names(container, NEW)]
         joined = [object_name async for object_name in self._names(container, JOINED)]
+        if await self._is_retired(container, new, joined, cutoff_us):
+            await self._remove(container, [*joined, *new])
+            try:
+                await self._objects.drop(container)
+            except Conflict:
+                log.info("host %s has sent batches again", container)
+            return
         old = [
             name
             for name, after in itertools.pairwise(joined)
             if Label.parse(after).taken_us < cutoff_us
         ]
         await self._remove(container, old)
+
+    async def _is_retired(
+        self, container: str, new: Sequence[str], joined: Sequence[str], cutoff_us: int
+    ) -> bool:
+        if any(Label.parse(name).taken_us >= cutoff_us for name in (*new, *joined)):
+            return False
+        try:
+            last = await self._read_joined_object(container, joined[-1]) if joined else []
+        except Corrupt as error:
+            log.warning("expired batches of %s are damaged: %s", container, error.message)
+            return True
+        return all(Label.parse(name).taken_us < cutoff_us for name, _ in last)
 
     async def _remove(self, container: str, names: Sequence[str]) -> None:
         await map_concurrently(

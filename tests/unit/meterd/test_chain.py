@@ -116,17 +116,21 @@ def test_batches_stay_in_order_when_joined() -> None:
     asyncio.run(run())
 
 
-def test_expired_batches_are_deleted() -> None:
+@pytest.mark.parametrize("unjoined", [0, 3])
+def test_expired_batches_are_deleted(unjoined: int) -> None:
     async def run() -> None:
         env = FakeClockEnv()
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
-        expected = signed_chain(2 * JOINED_MIN)
+        expected = signed_chain(2 * JOINED_MIN + unjoined)
         for label, raw in expected:
             await batches.store(SignedBatch("h", label.number, label.taken_us, raw, DAY_S))
-            if label.number % JOINED_MIN == expected[-1][0].number % JOINED_MIN:
-                await batches.join("h")
+            await batches.join("h")
+        env.advance((expected[-1][0].taken_us - env.wall_us()) / 1e6 + DAY_S - 30)
         await batches.purge_expired("h")
         assert [stored async for stored in batches.read("h")] == expected[JOINED_MIN:]
+        env.advance(60)  # The host is retired, and its last batch expires.
+        await batches.purge_expired("h")
+        assert await batches.hosts() == []
 
     asyncio.run(run())
 

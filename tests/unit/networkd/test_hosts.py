@@ -7,7 +7,10 @@ from typing import Any
 
 import msgspec
 
+from networkd import purge
 from networkd.contract import HostState
+from networkd.plan.dhcp import LEASE_S
+from networkd.port_migration import PortMigration
 from tests.support.network_harness import Item, NetworkHarness
 
 
@@ -414,3 +417,27 @@ def test_moved_port_is_stale_until_its_former_host_removes_it(
     assert (stale.port_id, stale.mac) == (port["id"], port["mac_address"])
     site.report("node1")
     assert site.state("node2").networks[0].stale_ports == ()
+
+
+def test_former_host_loses_its_dhcp_port_after_the_lease(site: NetworkHarness) -> None:
+    for name in ("node1", "node2"):
+        site.host(name)
+    net, _ = site.network()
+    port = bind(site, site.make("port", network_id=net["id"]), "node1")
+
+    async def start_migration() -> None:
+        async with site.database.write() as db:
+            await PortMigration(site.service).set_target(db, [port["id"]], "node2")
+
+    def dhcp_hosts_after(seconds: float) -> set[str]:
+        site.env.advance(seconds)
+        site.run(purge.release_former_hosts(site.service))
+        dhcp_ports = site.list("port", "device_owner=network:dhcp", who="admin")
+        return {row["binding:host_id"] for row in dhcp_ports}
+
+    assert dhcp_hosts_after(3 * LEASE_S) == {"node1"}
+    site.run(start_migration())
+    bind(site, port, "node2")
+    assert dhcp_hosts_after(LEASE_S + 1) == {"node1", "node2"}
+    assert dhcp_hosts_after(LEASE_S) == {"node2"}
+    assert site.state("node1").networks == ()

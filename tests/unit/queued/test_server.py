@@ -29,6 +29,7 @@ from proxy.queue_routing import queue_api_of
 from queued import peers, usage
 from queued.server import QueueServer
 from tests.support.queue_engine import QueueRing, create_queue, send
+from volume.shared_log import entry_name
 
 KEY = b"k" * 32
 PROJECT = "p"
@@ -219,6 +220,18 @@ async def test_usage_quotas_and_deletion_of_a_project(owner, other):
     assert (await call("PUT", {"queues": None}))["quotas"]["queues"]["limit"] == 1000
     document = await call("DELETE")
     assert not any(quota["in_use"] for quota in document["quotas"].values())
+    assert await owner.service.stored_projects() == []
+    assert await call("DELETE") == document
+
+
+@on_cluster
+async def test_deletion_removes_a_damaged_log(owner, other):
+    project = owner.service.project(PROJECT)
+    await create_queue(project, "jobs")
+    await owner.service.backend.objects.add(PROJECT, entry_name(project.log.last + 1), b"x", "data")
+    assert (await other.client.call(f"/usage/{PROJECT}", None, method="DELETE")).status == 200
+    await owner.service.maintain()
+    assert await owner.service.stored_projects() == []
 
 
 SCOPE = "AWS4-HMAC-SHA256 Credential=K/20260101/us-east-1/{}/aws4_request, SignedHeaders=host"
