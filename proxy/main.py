@@ -80,12 +80,17 @@ async def serve(data: Path, number: int) -> None:
         cache=cache,
         shares_containers=config.proxy_count > 1 or config.cluster_listen is not None,
     )
+    changes = store.changes
     metrics = Metrics(
         lambda: [
             RECORD_CACHE_HITS.sample(cache.hits),
             RECORD_CACHE_SIZE.sample(cache.size_bytes),
-            BUCKET_EVENTS_DROPPED.sample(store.changes.backlogs.dropped),
-            *(backlog_samples(store.changes.statuses, env.wall_us()) if number == 0 else ()),
+            BUCKET_EVENTS_DROPPED.sample(changes.backlogs.dropped),
+            *(
+                backlog_samples(changes.statuses, changes.unforwarded_us, env.wall_us())
+                if number == 0
+                else ()
+            ),
         ]
     )
     access = AccessLog()
@@ -95,8 +100,8 @@ async def serve(data: Path, number: int) -> None:
     masters = FileMasterKeys(installation.object_keys)
     queues = QueueClient.local(env, installation) if has_queues(config) else None
     notifier = Notifier(env, queues, config.region, partial(is_active, installation, SHARED_FORMAT))
-    record_events(store.changes)
-    store.changes.receivers[CONSUMER] = notifier
+    record_events(changes)
+    changes.receivers[CONSUMER] = notifier
     archiving = ArchivingStore(store, env)
     encrypted = EncryptedStore(
         archiving,
@@ -139,7 +144,7 @@ async def serve(data: Path, number: int) -> None:
         tasks.append(asyncio.create_task(router.traffic.report_forever(send)))
     if number == 0:
         tasks.append(asyncio.create_task(expirer.run_forever(cluster, store, config.node)))
-        tasks.append(asyncio.create_task(store.changes.recover_forever(config.node)))
+        tasks.append(asyncio.create_task(changes.recover_forever(config.node)))
     if number == 0 and queues is not None:
         tasks.append(asyncio.create_task(start_daemon_when_needed(store, queues)))
     tasks.append(asyncio.create_task(follow_ring(installation, cluster)))
@@ -148,7 +153,7 @@ async def serve(data: Path, number: int) -> None:
     for task in tasks:
         task.cancel()
     await server.stop()
-    flushes = [store.reaper.flush(FLUSH_TIMEOUT_S), store.changes.flush(FLUSH_TIMEOUT_S)]
+    flushes = [store.reaper.flush(FLUSH_TIMEOUT_S), changes.flush(FLUSH_TIMEOUT_S)]
     if has_telemetry(config):
         send = partial(api.call, "POST", path, timeout_s=FINAL_REPORT_TIMEOUT_S)
         flushes.append(router.traffic.report(send))

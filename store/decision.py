@@ -343,7 +343,8 @@ class PutMutation(VersionedMutation):
         return names.object_entry(self.new_record, body.inline, stamp=body.stamp)
 
     def describe(self) -> Sequence[ObjectChange]:
-        return [change_of(self.kind, self.new_record)]
+        # The request of another caller may have taken effect before this one decided anything.
+        return [change_of(self.kind, self.new_record)] if self.new_record else []
 
     def _check_source(
         self, source: ObjectRecord, history: list[Entry], old: ObjectRecord | None

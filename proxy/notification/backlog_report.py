@@ -8,10 +8,15 @@ from core.observability.metric_catalog import BUCKET_EVENTS_DELAY, BUCKET_EVENTS
 from store.changes.backlog import BacklogStatus
 
 
-def backlog_samples(statuses: Sequence[BacklogStatus], now_us: int) -> list[Sample]:
-    """Return the number of waiting events, and the age of the oldest one in seconds."""
-    oldest_us = min((status.oldest_us for status in statuses), default=now_us)
+def backlog_samples(
+    statuses: Sequence[BacklogStatus], unforwarded_us: Sequence[int], now_us: int
+) -> list[Sample]:
+    """Return the number of waiting events, and the age of the oldest one in seconds.
+
+    `unforwarded_us` has the times of events that are not in a backlog yet.
+    """
+    oldest_us = min([now_us, *unforwarded_us, *(status.oldest_us for status in statuses)])
     return [
         BUCKET_EVENTS_WAITING.sample(sum(status.count for status in statuses)),
-        BUCKET_EVENTS_DELAY.sample(max(0, now_us - oldest_us) / 1e6),
+        BUCKET_EVENTS_DELAY.sample((now_us - oldest_us) / 1e6),
     ]

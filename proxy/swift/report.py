@@ -15,6 +15,7 @@ import msgspec
 
 from core.errors import RingstackError
 from core.http.server import Response
+from core.observability.request_scope import RequestScope, current_context, current_source
 from proxy.swift.accept import JSON, PLAIN, report_type
 from proxy.swift.errors import SwiftError, explanation, status_line, status_of
 
@@ -79,7 +80,13 @@ async def report_response(
     """
     content_type = report_type(accept)
     head = [("Content-Type", content_type)]
-    task = asyncio.get_running_loop().create_task(run_to_report(operation))
+    scope = RequestScope(current_context(), current_source())
+
+    async def run() -> Report:
+        with scope:  # The request's own scope ends when the response starts.
+            return await run_to_report(operation)
+
+    task = asyncio.get_running_loop().create_task(run())
     try:
         done, _ = await asyncio.wait({task}, timeout=0 if immediately else HEARTBEAT_S)
     except asyncio.CancelledError:

@@ -7,13 +7,16 @@ older ones. Each change has a position, so an acknowledgement is valid however l
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 
 import msgspec
 from msgspec.structs import replace
 
 PAGE_CHANGES = 100
 PAGES_MAX = 5000  # Beyond half a million changes, the oldest ones are dropped.
+ACCOUNT_CHANGES_MAX = 1_000_000
+ACCOUNT_FAILING_MAX = 1000  # Backlogs whose last delivery has failed.
 RETENTION_US = 14 * 86_400 * 1_000_000  # The longest retention of a message in Amazon SQS.
 LEASE_US = 6_000_000
 RETRY_MIN_US, RETRY_MAX_US = 1_000_000, 60_000_000
@@ -83,13 +86,24 @@ class Backlog(msgspec.Struct, array_like=True, frozen=True):
         """The summary of a backlog that is not empty."""
         count = self.tail_position - self.position + len(self.tail)
         oldest_us = self.pages[0].oldest_us if self.pages else self.tail[0].time_us
-        return BacklogStatus(self.address, count, oldest_us, self.holder, self.until_us, self.error)
+        return BacklogStatus(
+            self.address,
+            self.id,
+            self.position,
+            count,
+            oldest_us,
+            self.holder,
+            self.until_us,
+            self.error,
+        )
 
 
 class BacklogStatus(msgspec.Struct, array_like=True, frozen=True):
     """The listing summary of a backlog: its length and the time of its oldest change."""
 
     address: Address
+    id: int
+    position: int
     count: int
     oldest_us: int
     holder: int
@@ -129,6 +143,25 @@ def sealed(backlog: Backlog, source: Backlog, pages: Sequence[Page]) -> Backlog:
     backlog = replace(backlog, pages=(*backlog.pages, *pages), tail=tail)
     excess = sum(page.count for page in backlog.pages[:-PAGES_MAX])
     return acknowledged(backlog, backlog.id, backlog.position + excess)
+
+
+def over_limits(statuses: Sequence[BacklogStatus]) -> Iterator[tuple[BacklogStatus, int]]:
+    """Yield the backlogs that exceed their account's limits, with the number of changes to drop.
+
+    An account keeps its newest failing backlogs, and loses changes from its longest ones first.
+    """
+    by_account: dict[str, list[BacklogStatus]] = defaultdict(list)
+    for status in sorted(statuses, key=lambda status: status.oldest_us):
+        by_account[status.address.account].append(status)
+    for own in by_account.values():
+        abandoned = set([status for status in own if status.error][:-ACCOUNT_FAILING_MAX])
+        yield from ((status, status.count) for status in own if status in abandoned)
+        kept = [status for status in own if status not in abandoned]
+        excess = sum(status.count for status in kept) - ACCOUNT_CHANGES_MAX
+        for status in sorted(kept, key=lambda status: -status.count):
+            if excess > 0:
+                yield status, min(excess, status.count)
+            excess -= status.count
 
 
 def may_deliver(backlog: Backlog | BacklogStatus, process: int, now_us: int) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 
 import msgspec
 import xxhash
@@ -59,7 +60,7 @@ class BacklogStore:
         """Add changes durably, and return the backlog unless it has been delivered already."""
         empty = Backlog(address, self._new_id())
         _, backlog = await self._mutate(
-            address, lambda old: backlogs.appended(old or empty, changes), frees_space=False
+            address, lambda old: backlogs.appended(old or empty, changes)
         )
         if backlog is not None and len(backlog.tail) >= 2 * PAGE_CHANGES:
             await self._seal(backlog)
@@ -73,6 +74,14 @@ class BacklogStore:
         if before is not None:
             await self._delete_pages(address, before.pages, after)
         return after
+
+    async def enforce_limits(self, statuses: Sequence[BacklogStatus]) -> None:
+        """Drop the oldest changes of each account that is over its limits."""
+        for status, count in backlogs.over_limits(statuses):
+            end = status.position + count
+            drop = partial(backlogs.acknowledged, backlog_id=status.id, position=end)
+            await self.update(status.address, drop)
+            self.count_dropped(status.address, count, "the project has too many waiting events")
 
     async def oldest(self, backlog: Backlog) -> Sequence[Change]:
         """Return the changes from the backlog's position on, or none if their page is gone."""
@@ -94,10 +103,11 @@ class BacklogStore:
         self,
         address: Address,
         change: Callable[[Backlog | None], Backlog | None],
-        *,
-        frees_space: bool = True,
     ) -> tuple[Backlog | None, Backlog | None]:
-        """Return the backlog before and after an atomic change."""
+        """Return the backlog before and after an atomic change.
+
+        The change may use the reserve of a nearly full device, because deletions have changes too.
+        """
 
         def decide(current: StoredRecord) -> NewRecord | None:
             old = _backlog_of(current.record)
@@ -107,7 +117,7 @@ class BacklogStore:
             if not (new.pages or new.tail):
                 return NewRecord(envelope.NIL)
             summary = names.encode(new.status)
-            return NewRecord(names.encode(new), summary, flags=wire.LIVE, frees_space=frees_space)
+            return NewRecord(names.encode(new), summary, flags=wire.LIVE, frees_space=True)
 
         outcome = await self._registers.mutate(Register(BACKLOG_RANGE, address.name, 0), decide)
         before = _backlog_of(outcome.before.record)
@@ -135,7 +145,7 @@ class BacklogStore:
         page, now_us = Page(self._new_id(), len(changes), changes[0].time_us), self._env.wall_us()
         expires_s = (now_us + backlogs.RETENTION_US) // 1_000_000
         record = ObjectRecord(now_us, 0, "", "", {}, (), 0, expires_s)
-        entry = names.object_entry(record, names.encode(changes))
+        entry = names.object_entry(record, names.encode(changes))._replace(frees_space=True)
         await self._registers.mutate(_page_register(address, page), lambda _: entry)
         return page
 

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Mapping, Sequence
 from typing import Protocol
+from weakref import WeakValueDictionary
 
 from msgspec.structs import replace
 
@@ -18,7 +19,7 @@ from store.changes.backlog_store import BacklogStore
 log = logging.getLogger("ringstack.changes")
 
 BATCH_CHANGES = 100
-DELIVERIES_MAX = 256  # Backlogs that one process delivers at a time.
+ACCOUNT_CONCURRENCY = 16  # Batches of one account that a process delivers at a time.
 RENEW_S = backlogs.LEASE_US / 3e6
 
 
@@ -47,21 +48,21 @@ class Delivery:
         self._process = process
         self._receivers = receivers
         self._requested: set[Address] = set()
+        self._slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
         self.tasks: dict[Address, asyncio.Task[None]] = {}
 
     def start(self, backlog: Backlog | BacklogStatus) -> None:
         """Deliver a backlog in the background, unless another process does or a retry is due later.
 
-        Each backlog has its own task, so a slow destination delays no other.
+        Each backlog has its own task, and each account its own limit, so a slow destination
+        delays no other account.
         """
         address = backlog.address
         if address.consumer not in self._receivers:
             return
         if address in self.tasks:
             self._requested.add(address)
-        elif len(self.tasks) < DELIVERIES_MAX and backlogs.may_deliver(
-            backlog, self._process, self._env.wall_us()
-        ):
+        elif backlogs.may_deliver(backlog, self._process, self._env.wall_us()):
             self._requested.add(address)
             self.tasks[address] = asyncio.create_task(self._run(address))
 
@@ -80,11 +81,14 @@ class Delivery:
         return backlogs.leased(backlog, self._process, self._env.wall_us())
 
     async def _deliver_all(self, address: Address) -> None:
-        backlog = await self._store.update(address, self._leased)
+        slots = self._slots.setdefault(address.account, asyncio.Semaphore(ACCOUNT_CONCURRENCY))
+        async with slots:
+            backlog = await self._store.update(address, self._leased)
         # After a failure, the destination may have room for only a few changes.
         limit = 1 if backlog is not None and backlog.error else BATCH_CHANGES
         while backlog is not None and backlog.holder == self._process:
-            backlog = await self._deliver_oldest(backlog, limit)
+            async with slots:
+                backlog = await self._deliver_oldest(backlog, limit)
             limit = min(2 * limit, BATCH_CHANGES)
 
     async def _deliver_oldest(self, source: Backlog, limit: int) -> Backlog | None:

@@ -13,7 +13,6 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import islice
-from typing import TypeVar
 
 from core.ballot import clock_of
 from core.errors import NotFound, Refused, RingstackError, Unavailable
@@ -29,7 +28,14 @@ from store.containers import ContainerHandle, Containers
 from store.pending_changes import ChangeList, ObjectChange, PendingChange, Selection
 from store.ranges import Ranges
 from store.record import OBJECTS, ObjectName
-from store.register_types import Decide, NewRecord, Register, StoredRecord, unchanged_record
+from store.register_types import (
+    Decide,
+    MutationResult,
+    NewRecord,
+    Register,
+    StoredRecord,
+    unchanged_record,
+)
 from store.registers import Registers
 from store.resumable import ResumableWrites
 
@@ -37,13 +43,23 @@ log = logging.getLogger("ringstack.changes")
 
 BATCH_NAMES = 256
 CONCURRENCY = 32
-QUEUED_MAX = 1000  # With more names queued, each write waits for one batch.
+QUEUED_HIGH, QUEUED_WAIT_S = 1000, 0.5  # Beyond this, a container's writes wait for one batch.
+QUEUED_MAX = 20_000  # Further names are left to `recover`.
 TURN_WAIT_S = 0.02  # Pause while another process forwards older changes of a name.
 RECOVERY_S = 2.0
 
-T = TypeVar("T")
 Describe = Callable[[], Sequence[ObjectChange]]
 Selector = Callable[[Mapping[str, str], ObjectName, ObjectChange], Sequence[Selection]]
+
+
+class _Queue:
+    """The names of one container that await forwarding. A slow container delays only itself."""
+
+    task: asyncio.Task[None]
+
+    def __init__(self) -> None:
+        self.names: dict[ObjectName, None] = {}
+        self.batch_done = asyncio.Event()
 
 
 class ChangeRecorder:
@@ -55,6 +71,7 @@ class ChangeRecorder:
             changes clients' objects must have the same selectors.
         receivers: The consumers for which this process delivers backlogs, by name.
         statuses: All backlogs, as of the last call of `recover`.
+        unforwarded_us: The time of one change in each range in which that call found any.
     """
 
     def __init__(
@@ -69,9 +86,8 @@ class ChangeRecorder:
         self.receivers: dict[str, Receiver] = {}
         self.statuses: Sequence[BacklogStatus] = ()
         self.backlogs = BacklogStore(cluster.env, registers, ranges)
-        self._queued: dict[ObjectName, None] = {}
-        self._task: asyncio.Task[None] | None = None
-        self._batch_done = asyncio.Event()
+        self.unforwarded_us: Sequence[int] = ()
+        self._queues: dict[tuple[str, str], _Queue] = {}
 
     @cached_property
     def _process(self) -> int:
@@ -95,8 +111,8 @@ class ChangeRecorder:
         where: ObjectName,
         decide: Decide,
         describe: Describe,
-        mutate: Callable[[Decide], Awaitable[T]],
-    ) -> T:
+        mutate: Callable[[Decide], Awaitable[MutationResult]],
+    ) -> MutationResult:
         """Call `mutate` with a `decide` that also stores the changes that the consumers select.
 
         `describe` returns the effects of the last call of `decide`. The errors are those of
@@ -104,67 +120,79 @@ class ChangeRecorder:
         """
         attributes = handle.record.attributes
         container = where.account, where.container, handle.record.incarnation
-        is_atomic = self._cluster.is_format_active(pending_changes.SHARED_FORMAT)
-        changes, floor = ChangeList(), handle.register(where.name.encode(), OBJECTS).floor
+        floor = handle.register(where.name.encode(), OBJECTS).floor
+        may_be_pending = False
 
-        def decide_with_changes(current: StoredRecord) -> NewRecord | None:
-            nonlocal changes
-            new, changes = decide(current), ChangeList()
+        def select_after(earlier: ChangeList | None) -> ChangeList | None:
             selections = [
                 selection
-                for change in (() if new is None else describe())
+                for change in describe()
                 for attribute, select in self.selectors.items()
                 if attribute in attributes
                 for selection in select(attributes, where, change)
             ]
-            if new is None or not selections:
-                return new
-            now_us = self._env.wall_us()
+            if not selections:
+                return None
             # A merge replaces tombstones, and with them the last sequence, by a floor.
-            earlier = current.changes or ChangeList(clock_of(floor) if floor else 0)
-            changes = pending_changes.with_changes(
-                earlier, container, selections, now_us=now_us, writer=self._process
+            earlier = earlier or ChangeList(clock_of(floor) if floor else 0)
+            return pending_changes.with_changes(
+                earlier, container, selections, now_us=self._env.wall_us(), writer=self._process
             )
-            return new._replace(changes=changes) if is_atomic else new
 
-        if len(self._queued) > QUEUED_MAX:
-            await self._batch_done.wait()
+        def decide_with_changes(current: StoredRecord) -> NewRecord | None:
+            nonlocal may_be_pending
+            new = decide(current)
+            if new is None or (changes := select_after(current.changes)) is None:
+                return new
+            may_be_pending = True
+            return new._replace(changes=changes)
+
+        if not self._cluster.is_format_active(pending_changes.SHARED_FORMAT):
+            # During a rolling upgrade, an acknowledged write still has its changes.
+            outcome = await mutate(decide)
+            if (outcome.new is not None or not outcome.certain) and (changes := select_after(None)):
+                await self._append({where: changes.pending})
+            return outcome
+        await self._let_forwarding_catch_up(where)
         try:
-            outcome = await mutate(decide_with_changes)
+            return await mutate(decide_with_changes)
         except Refused as error:
             if error.code == "TooManyChanges":
                 raise Unavailable(error.code, f"{error.message}; try again") from None
             raise
         finally:  # A mutation that has failed may still have taken effect.
-            if changes.pending and is_atomic:
+            if may_be_pending:
                 self._enqueue(where)
-        if not is_atomic:
-            # During a rolling upgrade, an acknowledged write still has its changes.
-            await self._append({where: changes.pending})
-        return outcome
+
+    async def _let_forwarding_catch_up(self, where: ObjectName) -> None:
+        queue = self._queues.get(where[:2])
+        if queue is not None and len(queue.names) > QUEUED_HIGH:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(queue.batch_done.wait(), QUEUED_WAIT_S)
 
     # -- Forwarding -------------------------------------------------------------------------------
 
     def _enqueue(self, where: ObjectName) -> None:
-        self._queued[where] = None
-        if self._task is None:
-            self._task = asyncio.create_task(self._forward_queued())
+        queue = self._queues.get(where[:2])
+        if queue is None:
+            queue = self._queues[where[:2]] = _Queue()
+            queue.task = asyncio.create_task(self._forward_queued(where[:2], queue))
+        if len(queue.names) < QUEUED_MAX:
+            queue.names[where] = None
 
-    async def _forward_queued(self) -> None:
+    async def _forward_queued(self, container: tuple[str, str], queue: _Queue) -> None:
         container_pins.release()  # The task outlives the request that has started it.
         try:
-            while self._queued:
-                batch = list(islice(self._queued, BATCH_NAMES))
+            while queue.names:
+                batch = list(islice(queue.names, BATCH_NAMES))
                 for where in batch:
-                    del self._queued[where]
+                    del queue.names[where]
                 if not await self._forward(batch):
                     await asyncio.sleep(TURN_WAIT_S)
-                self._batch_done.set()
-                self._batch_done.clear()
+                queue.batch_done.set()
+                queue.batch_done.clear()
         finally:
-            self._task = None
-            self._batch_done.set()
-            self._batch_done.clear()
+            del self._queues[container]
 
     async def _forward(self, batch: Sequence[ObjectName]) -> bool:
         """Forward the changes of some names, and return False if none was ready.
@@ -181,7 +209,7 @@ class ChangeRecorder:
                 ):
                     ready[where] = changes
                 elif any(change.writer == self._process for change in changes):
-                    self._queued[where] = None
+                    self._enqueue(where)
 
         async def clear(where: ObjectName) -> None:
             with _postponing_failures():
@@ -268,36 +296,33 @@ class ChangeRecorder:
             self.statuses = await self.backlogs.statuses()
             for status in self.statuses:
                 self._delivery.start(status)
+            await self.backlogs.enforce_limits(self.statuses)
         if not self._cluster.is_format_active(pending_changes.SHARED_FORMAT):
             return
         targets = self._cluster.placement.targets
+        samples: dict[bytes, ChangeList] = {}  # The changes of one name, by range ID.
         for device in self._cluster.epoch.devices:
             if node in {None, device.node}:
                 with _postponing_failures():
-                    await self._recover_device(targets[device.id])
+                    await self._recover_device(targets[device.id], samples)
+        self.unforwarded_us = [changes.pending[0].time_us for changes in samples.values()]
 
-    async def _recover_device(self, target: Target) -> None:
+    async def _recover_device(self, target: Target, samples: dict[bytes, ChangeList]) -> None:
         cursor = b""
         while True:
             rows, cursor = await discovery.rows_of_device(target, cursor)
-            await self._recover_rows(target, rows)
+            for row in rows:
+                if row.stage == wire.RETIRED_STAGE:
+                    continue
+                changes = samples.get(row.range_id) or await discovery.changes_on_device(
+                    target, row
+                )
+                if changes is not None and changes.container is not None:
+                    samples[row.range_id] = changes
+                    with _postponing_failures():
+                        await self._recover_row(changes.container, row)
             if not cursor:
                 return
-
-    async def _recover_rows(self, target: Target, rows: Sequence[wire.ExpiredRow]) -> None:
-        containers: dict[bytes, pending_changes.Container] = {}  # By range ID.
-        for row in rows:
-            if row.stage == wire.RETIRED_STAGE:
-                continue
-            if row.range_id not in containers:
-                changes = await discovery.changes_on_device(target, row)
-                if changes is None or changes.container is None:
-                    continue
-                containers[row.range_id] = changes.container
-            if len(self._queued) > QUEUED_MAX:
-                await self._batch_done.wait()
-            with _postponing_failures():
-                await self._recover_row(containers[row.range_id], row)
 
     async def _recover_row(
         self, container: pending_changes.Container, row: wire.ExpiredRow
@@ -320,7 +345,10 @@ class ChangeRecorder:
         """Wait until this process has no forwarding and no delivery in progress, or a timeout."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
-                while tasks := [*filter(None, [self._task]), *self._delivery.tasks.values()]:
+                while tasks := [
+                    *(queue.task for queue in self._queues.values()),
+                    *self._delivery.tasks.values(),
+                ]:
                     await asyncio.wait(tasks)
 
 

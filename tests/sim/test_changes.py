@@ -6,10 +6,12 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
-from core.errors import Unavailable
+from core.errors import Stale, Unavailable
+from objectd.device import FULL_RESERVE_BYTES
 from objectd.index import rows
 from objectd.maintenance.verify import _check_expiries
 from sim.changes import CONSUMERS, CONTAINER, Watchers
@@ -223,6 +225,88 @@ def test_acknowledged_write_has_its_change_before_the_format_is_active() -> None
         for node in cloud.cluster.nodes:
             assert not list(node.device().index.scan(rows.PENDING_TABLE, b"D"))
         cloud.cluster.proxies[1].kill()
+
+    play(story)
+
+
+def test_write_that_resumes_before_the_format_is_active_has_its_change() -> None:
+    async def story(cloud: Cloud, watchers: Watchers) -> None:
+        cloud.cluster.proxies[1]._links.is_format_active = lambda _: False
+        registers = cloud.store_of(1).registers
+        end_accept = registers._end_accept
+
+        async def fenced_after_accept(accept_round):
+            registers._end_accept = end_accept
+            await end_accept(accept_round)
+            raise Stale(1)
+
+        registers._end_accept = fenced_after_accept
+        await watchers.write(cloud.store_of(1), "put", "doc0", "a")
+
+    play(story)
+
+
+def test_slow_container_delays_no_other() -> None:
+    async def story(cloud: Cloud, watchers: Watchers) -> None:
+        changes = cloud.store.changes
+        read_pending = changes._read_pending
+        changes._read_pending = lambda where: (
+            read_pending(where) if where.container == CONTAINER else asyncio.sleep(20, ())
+        )
+        changes._enqueue(ObjectName(ACCOUNT, "slow", "key"))
+        await asyncio.sleep(0.1)
+        await watchers.write(cloud.store, "put", "doc0", "a")
+        await asyncio.sleep(1)
+        assert watchers.received
+
+    play(story)
+
+
+def test_failing_account_is_limited_and_delays_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backlog, "ACCOUNT_FAILING_MAX", 20)
+
+    async def fail_slowly(*_: object) -> None:
+        await asyncio.sleep(3)
+        raise Unavailable("OverQuota", "the project is over its quota")
+
+    async def story(cloud: Cloud, watchers: Watchers) -> None:
+        changes = cloud.store.changes
+        changes.receivers["hostile"] = SimpleNamespace(deliver=fail_slowly)
+        addresses = [backlog.Address("other", "b", "hostile", f"{n}") for n in range(24)]
+        for address in addresses:
+            await changes.backlogs.append(address, [backlog.Change("key", 1, 0, b"")])
+        await changes.recover()
+        await watchers.write(cloud.store, "put", "doc0", "a")
+        await asyncio.sleep(1)
+        assert watchers.received
+        await asyncio.sleep(15)
+        assert len(await changes.backlogs.statuses()) == 20
+        monkeypatch.setattr(backlog, "ACCOUNT_CHANGES_MAX", 0)
+
+    play(story)
+
+
+def test_emptied_bucket_can_be_deleted_on_full_disks() -> None:
+    async def story(cloud: Cloud, watchers: Watchers) -> None:
+        await watchers.write(cloud.store, "put", "doc0", "a")
+        await asyncio.sleep(1)
+        await cloud.cluster.proxies[0].reclaim(0)
+        for number in range(4):
+            cloud.fill(number, leave_bytes=FULL_RESERVE_BYTES * 4 // 10)
+        await watchers.write(cloud.store, "delete", "doc0", "b")
+        await cloud.store.delete_container(ACCOUNT, CONTAINER)
+
+    play(story)
+
+
+def test_change_that_cannot_be_forwarded_is_reported() -> None:
+    async def story(cloud: Cloud, watchers: Watchers) -> None:
+        for number in range(2):
+            stop_forwarding(cloud, number)
+        await watchers.write(cloud.store, "put", "doc0", "a")
+        await cloud.store.changes.recover()
+        assert len(cloud.store.changes.unforwarded_us) == 1
+        del cloud.store.changes._enqueue
 
     play(story)
 

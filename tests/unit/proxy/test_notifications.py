@@ -414,7 +414,7 @@ def test_full_destination_receives_events_as_it_gets_room(cloud):
     assert (status.count, "Quota exceeded" in status.error) == (3, True)
     (finding,) = backlog_findings([status], status.oldest_us)
     assert finding.text.startswith(f"3 of bucket 'bkt' ({OWN}) have not reached {QUEUE}")
-    waiting, delay = backlog_samples([status], status.oldest_us + 7_000_000)
+    waiting, delay = backlog_samples([status], [], status.oldest_us + 7_000_000)
     assert (waiting.value, delay.value) == (3, 7)
     cloud.run(cloud.project.run(lambda t: t.put(t.state.quotas, "messages", 2)))
     cloud.retry()
