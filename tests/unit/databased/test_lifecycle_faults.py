@@ -70,6 +70,10 @@ def test_every_operation_ends_and_nothing_leaks_despite_crashes(
         assert cloud.perform(second, "resize", {"volume": {"size": 2}})["size_gb"] == 2
         assert cloud.perform(first, "resize", {"flavorRef": "2"})["flavor_id"] == "2"
         assert cloud.perform(first, "restart")["status"] == "ACTIVE"
+        third = cloud.create(replica_of=second, volume={"size": 2})
+        cloud.send("PUT", f"/instances/{third}", {"instance": {"replica_of": ""}})
+        cloud.settle()
+        assert (cloud.row(third)["status"], cloud.row(third)["replica_of"]) == ("ACTIVE", "")
         cloud.back_up(second)
         cloud.back_up(second, storage_driver="cinder")
         backup_id = cloud.back_up(second, incremental=1)
