@@ -13,9 +13,12 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
+from itertools import chain
 from typing import NamedTuple
 
+from core.cooperative_yield import yield_to_others
 from core.errors import NotFound, Refused
+from core.fair_lock import REQUESTER
 from core.observability.trace import note
 from proxy.access import container_acl, ownership, policy
 from proxy.access.actions import is_read_only
@@ -38,6 +41,8 @@ Context = Mapping[str, Sequence[str]]
 
 # Container attributes that can restrict even users of the container's own account.
 RESTRICTING_ATTRIBUTES = frozenset({policy.ATTRIBUTE, ownership.FOREIGN_ATTRIBUTE, ARCHIVE})
+# Evaluating longer policies can take milliseconds, for each of a bulk request's thousand keys.
+SHORT_POLICY_CHARS = 2048
 # Condition values for a listing whose parameters the request does not choose.
 LISTING_UNKNOWN = {"s3:prefix": (UNKNOWN,), "s3:delimiter": (UNKNOWN,), "s3:max-keys": (UNKNOWN,)}
 # Actions that Swift read and write ACLs grant. They never cover an older version.
@@ -142,6 +147,12 @@ async def authorize(
     request = AccessRequest(requester.identity.principal, action, location.account, container, key)
     if has_policy(requester.identity, attributes):
         request = await _with_policy_context(request, requester)
+        texts = chain(
+            [attributes.get(policy.ATTRIBUTE, "")], *requester.identity.iam.policies or ()
+        )
+        if sum(map(len, texts)) > SHORT_POLICY_CHARS:
+            REQUESTER.set(requester.identity.account)
+            await yield_to_others()
     depends_on_object = bool(key) and needs_object(request, attributes)
     decision = decide(request, attributes, await target.attributes() if depends_on_object else None)
     allowed = decision.allowed or (

@@ -8,6 +8,7 @@ from email.utils import formatdate
 from functools import lru_cache
 
 from core.env import Env
+from core.fair_lock import REQUESTER
 from core.http.server import Body, Headers, Response, header_text
 from core.limits import MIB
 from proxy.access.principal import canonical_id, project_of
@@ -28,6 +29,7 @@ from store.contract import Store
 from store.record import OBJECTS, ObjectName
 
 DOCUMENT_BYTES_MAX = 2 * MIB
+SHORT_DOCUMENT_BYTES = 64 * 1024  # A longer document is parsed in a thread.
 XML_TYPE = ("Content-Type", "application/xml")
 _ACCOUNT_NUMBER = re.compile(r"[0-9]{12}\Z")
 
@@ -181,7 +183,10 @@ class Call:
         data = await self.read_body(size_max=size_max, use_checksum_headers=use_checksum_headers)
         if not data.strip():
             raise S3Error("MissingRequestBodyError")
-        return parse(data, root, elements_max=elements_max)
+        if len(data) <= SHORT_DOCUMENT_BYTES:
+            return parse(data, root, elements_max=elements_max)
+        REQUESTER.set(self.identity.account)
+        return await self.env.offload(lambda: parse(data, root, elements_max=elements_max))
 
     async def read_body(
         self, *, size_max: int = DOCUMENT_BYTES_MAX, use_checksum_headers: bool = True

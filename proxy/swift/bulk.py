@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from urllib.parse import unquote_to_bytes
 
 from core import limits
+from core.cooperative_yield import iterate_cooperatively, yield_to_others
 from core.errors import NotFound, RingstackError
 from core.http.server import Response
 from proxy.large_objects import SLO
@@ -28,6 +29,7 @@ from proxy.swift.versioning import PARAMETER
 from store.record import ObjectName
 
 CONCURRENCY = 16
+LINES_PER_TURN = 20
 LINE_BYTES_MAX = 3 * (limits.CONTAINER_NAME_BYTES_MAX + limits.OBJECT_NAME_BYTES_MAX + 2)
 
 
@@ -72,7 +74,8 @@ async def read_names(call: Call) -> list[str]:
         *lines, rest = (rest + chunk).split(b"\n")
         if not chunk:
             lines.append(rest)
-        for line in lines:
+        await yield_to_others()  # A buffered chunk is returned without waiting.
+        async for line in iterate_cooperatively(filter(None, lines), LINES_PER_TURN):
             if len(line) > LINE_BYTES_MAX:
                 raise SwiftError(400, "Invalid File Name")
             name = unquote_to_bytes(line.strip()).decode("utf-8", "surrogateescape")
