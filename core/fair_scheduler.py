@@ -31,7 +31,7 @@ CREDIT_S = 0.01
 QUANTUM_S = 0.001
 DEBT_S_MAX = 0.1
 SLICE_S = 0.005  # `pause_if_due` ends a step after this much CPU time.
-SLOW_STEP_S = 0.1  # A longer step is logged.
+SLOW_STEP_S = 0.1  # A longer step is logged, and its project then pauses for this time.
 SLOW_WAIT_S = 0.25  # Shorter waits can result from a busy machine.
 
 
@@ -81,6 +81,7 @@ class _Scheduler:
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self.clock_s = clock_s
         self._debts_s: dict[str, float] = {}
+        self._resume_s: dict[str, float] = {}  # The monotonic time at which each pause ends.
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
 
     def charge(self, step_s: float) -> None:
@@ -88,14 +89,24 @@ class _Scheduler:
             if not self._debts_s:
                 asyncio.get_running_loop().call_soon(self._begin_round)
             self._debts_s[requester] = min(DEBT_S_MAX, self._debts_s.get(requester, 0) + step_s)
+            if step_s > SLOW_STEP_S:
+                # Idle iterations are no help to a request that waits for another process.
+                self._resume_s[requester] = monotonic_s() + SLOW_STEP_S
 
     def wait_for_turn(self) -> Generator[Any, None, None]:
-        requester = REQUESTER.get()
         # Other projects may be waiting for a lock that the task holds or is being granted.
-        if self._debts_s.get(requester, 0) > CREDIT_S and LOCKS_HELD.get() <= 0:
+        if LOCKS_HELD.get() > 0:
+            return
+        requester = REQUESTER.get()
+        if self._debts_s.get(requester, 0) > CREDIT_S:
             turn = asyncio.get_running_loop().create_future()
             self._waiting.setdefault(requester, deque()).append(turn)
             yield from turn
+        while requester in self._resume_s:
+            if (left_s := self._resume_s[requester] - monotonic_s()) > 0:
+                yield from asyncio.sleep(left_s).__await__()
+            else:
+                del self._resume_s[requester]
 
     def _begin_round(self) -> None:
         for requester in list(self._debts_s):
