@@ -477,7 +477,7 @@ def batch_of_new_metrics(tenant: Tenant) -> Send:
 
 @row("operate", 200)
 def search_of_the_activity(tenant: Tenant) -> Send:
-    return tenant.prepare("GET", "/operate/v1/activity?limit=200")
+    return tenant.prepare("GET", f"/operate/v1/activity?limit=100&project={tenant.project_id}")
 
 
 def _bucket(tenant: Tenant) -> tuple[Any, str]:

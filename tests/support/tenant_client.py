@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 import boto3
+import pytest
 from botocore.config import Config
-from botocore.exceptions import ClientError
 
 from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud
@@ -22,6 +22,10 @@ from tests.support.running_cloud import RunningCloud
 TIMEOUT_S = 600
 POLL_S = 0.2
 Send = Callable[[], int]  # Sends a prepared request, and returns the status.
+
+
+class _Intercepted(BaseException):
+    """An exception that carries a signed request out of boto3, past its error handling."""
 
 
 class Reply(NamedTuple):
@@ -131,17 +135,24 @@ class Tenant:
             config=config,
         )
 
-    def prepare_aws(self, action: Callable[..., Any], **parameters: Any) -> Send:
-        """Return a function that calls a method of a boto3 client."""
+    def prepare_aws(self, action: Any, **parameters: Any) -> Send:
+        """Encode and sign the call of a boto3 client's method now, like `prepare`."""
 
-        def send_action() -> int:
-            try:
-                response = action(**parameters)
-            except ClientError as error:
-                response, self.last_reply = error.response, str(error)[:300]
-            return int(response["ResponseMetadata"]["HTTPStatusCode"])
+        def intercept(request: Any, **_: Any) -> None:
+            raise _Intercepted(request)
 
-        return send_action
+        action.__self__.meta.events.register("before-send", intercept)
+        with pytest.raises(_Intercepted) as caught:
+            action(**parameters)
+        (request,) = caught.value.args
+        body = request.body.encode() if isinstance(request.body, str) else request.body
+
+        def send_prepared() -> int:
+            reply = send(request.method, request.url, body, dict(request.headers))
+            self.last_reply = reply.raw[:400].decode(errors="replace")
+            return reply.status
+
+        return send_prepared
 
     def wait_for_stack(self, path: str) -> str:
         """Wait until a stack's operation has ended, and return its status."""
