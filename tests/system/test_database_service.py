@@ -158,6 +158,8 @@ def test_upgrade_retains_the_databases_and_ends_planted_roles(tmp_path: Path) ->
         volumes = cloud.env["OS_AUTH_URL"].partition("/identity")[0] + "/volume/v3/volumes"
         assert requests.get(volumes, headers=headers, timeout=60).status_code == 401
         assert log_in().status_code == 401
+        quotas = cloud.call("GET", f"{API}/mgmt/quotas/{database.show()['tenant_id']}")["quotas"]
+        assert {quota["resource"]: quota["limit"] for quota in quotas}["history"] == -1
         site.client = cloud.client()
         until(database.accepts_select, "the start of the engine")
         database.wait_for("ACTIVE")
