@@ -76,6 +76,7 @@ class VolumeInfo(msgspec.Struct, frozen=True):
         owner: The owner of the last attach or revert.
         history_bytes: The part of `stored_bytes` that is overwritten but within the history.
         history_start_us: No earlier time can be read, even within the retention window.
+        history_limit_bytes: The limit from `Volumes.limit_history`, if any.
     """
 
     id: str
@@ -93,6 +94,7 @@ class VolumeInfo(msgspec.Struct, frozen=True):
     service: str = ""  # The service that created the volume, if known.
     history_bytes: int = 0
     history_start_us: int = 0
+    history_limit_bytes: int | None = None
 
 
 class WriteAcceptance(IntEnum):

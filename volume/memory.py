@@ -104,6 +104,7 @@ class MemoryVolume:
             self.service,
             self.trim_history(),
             self.history_start_us,
+            self.history_limit_bytes,
         )
 
     def trim_history(self) -> int:

@@ -173,6 +173,7 @@ class VolumeState(msgspec.Struct, array_like=True, frozen=True):
             self.service,
             self.history_bytes,
             self.checkpoints[0].time_us,
+            self.history_limit_bytes,
         )
 
 

@@ -34,6 +34,8 @@ CANCELLED_BY_DELETE: Mapping[str, queue.OnFailure | None] = {
     uploads.KIND: uploads.on_failure,
 }
 
+HISTORY_RATIO = 10  # The largest history, as a multiple of the size of its volume.
+
 
 async def _load_volume_and_type(
     service: Service, job_row: JobRow
@@ -54,6 +56,13 @@ async def create_empty(service: Service, row: VolumeRow, type_row: VolumeTypeRow
         encrypted=row["encrypted"],
         retention_s=volume_types.retention_s(type_row) if type_row else 0,
     )
+    await _limit_history(service, row, type_row)
+
+
+async def _limit_history(service: Service, row: VolumeRow, type_row: VolumeTypeRow | None) -> None:
+    """Limit a new volume's history by its size, so that the quota `gigabytes` bounds both."""
+    if type_row and volume_types.retention_s(type_row):
+        await service.volumes.limit_history(row["engine_id"], HISTORY_RATIO * row["size"] * GIB)
 
 
 async def create_from_pin(
@@ -81,6 +90,7 @@ async def create_from_pin(
             retention_s=volume_types.retention_s(type_row) if type_row else 0,
             of=of,
         )
+        await _limit_history(service, row, type_row)
         return
     await create_empty(service, row, type_row)
     await copy(service.volumes, source_id, snapshot_id, row["engine_id"], of=of)
@@ -208,6 +218,9 @@ async def extend(service: Service, job_row: JobRow) -> Finish:
     await references.check_no_readers(service, row["engine_id"])
     with suppress(Conflict):  # An earlier attempt already extended the volume.
         await export_placement.resize(service, row["engine_id"], size * GIB)
+    limit_bytes = (await service.volumes.describe(row["engine_id"])).history_limit_bytes
+    if limit_bytes is not None and limit_bytes < HISTORY_RATIO * size * GIB:
+        await service.volumes.limit_history(row["engine_id"], HISTORY_RATIO * size * GIB)
 
     async def finish(db: Connection) -> None:
         await volumes.update(db, service, row["id"], size=size)

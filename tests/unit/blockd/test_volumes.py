@@ -58,6 +58,10 @@ def test_point_in_time_clone(site: BlockStorageHarness) -> None:
     site.env.advance(60)
     site.write(first["id"], 0, b"after!" * 1000)
     old = site.make("volume", source_volid=first["id"], metadata={"ringstack:at": then})
+    site.call("POST", f"/volumes/{first['id']}/action", {"os-extend": {"new_size": 2}})
+    site.run_until_idle()
+    limits = [site.run(site.volumes.describe(v["id"])).history_limit_bytes for v in (first, old)]
+    assert limits == [20 << 30, 10 << 30]
     assert site.read(old["id"], 0, 6) == b"before"
     assert old["metadata"] == {"ringstack:at": then}
     cloned_at = format_naive(site.env.wall_us())
