@@ -18,6 +18,7 @@ import msgspec
 
 from core.api.app import uuid_text
 from core.errors import NotFound, Refused, RingstackError
+from core.fair_lock import REQUESTER
 from core.http.listener import SAFE_METHODS
 from core.http.message import BodyTruncated, Request, Response, with_retry_after
 from core.observability.audit import AUDIT, Operation, canonical_path
@@ -63,6 +64,7 @@ class Console:
 
     async def handle(self, request: Request) -> Response:
         """Handle a browser request and add the security headers to the response."""
+        REQUESTER.set(request.peer)  # The page and its API calls take turns as the client does.
         context = PageRequest(self._console, request, {})
         request_id = request.context["id"] = f"req-{uuid_text(self._console.env)}"
         try:
@@ -133,6 +135,7 @@ class Console:
             return await self._redeem_ticket(context)
         context.set_session(await login.validate_token(context, cookies.token_of(request)))
         session = context.session
+        REQUESTER.set(session.project_id or session.user_id)
         if method == "POST" and not path.endswith("/sign"):
             await context.read_form()
         if path == "/logout" and method == "POST":
