@@ -9,6 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from core.api.query_protocol import QueryFault
+from core.auth.url_secrets import mask_url_secrets
 from core.errors import Refused
 from core.http.ssrf import parse_url
 from queued.aws import authorization
@@ -186,11 +187,13 @@ def _topic_arn(call: Call, subscription: Subscription) -> str:
 
 
 def _summary(call: Call, subscription: Subscription) -> dict[str, str]:
+    # As in the other APIs, the role `reader` shows no URL with which a stack could be changed.
+    is_reader = call.user.principal.reader and not call.user.principal.operator
     return {
         "SubscriptionArn": _arn(call, subscription),
         "Owner": subscription.owner,
         "Protocol": subscription.protocol,
-        "Endpoint": subscription.endpoint,
+        "Endpoint": mask_url_secrets(subscription.endpoint) if is_reader else subscription.endpoint,
         "TopicArn": _topic_arn(call, subscription),
     }
 

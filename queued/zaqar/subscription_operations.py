@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from core.auth.url_secrets import mask_url_secrets
 from core.errors import Refused
 from core.http.ssrf import URL_CHARS_MAX, parse_url
 from core.timestamps import TIME_US_MAX
@@ -129,7 +130,9 @@ def _render(transaction: Transaction, call: Call, subscription: Subscription) ->
     return {
         "id": subscription.id,
         "source": call.name,
-        "subscriber": subscription.endpoint,
+        "subscriber": subscription.endpoint
+        if call.is_member
+        else mask_url_secrets(subscription.endpoint),
         "ttl": int(subscription.attributes["ttl"]),
         "age": (transaction.now_ms - subscription.created_ms) // 1000,
         "options": options,

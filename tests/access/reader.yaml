@@ -4,6 +4,7 @@
 - GET /messaging/v2/queues/q/messages/<message>
 - GET /messaging/v2/queues/q/claims/<claim>
 - GET /messaging/v2/queues/q/subscriptions
+- GET /messaging/v2/queues/signals/subscriptions
 - GET /sqs/?Action=ReceiveMessage&QueueUrl=q&VisibilityTimeout=0
 - GET /emr-serverless/applications/<application>
 - GET /emr-serverless/applications/<application>/jobruns

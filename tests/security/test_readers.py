@@ -55,6 +55,8 @@ def things(project: Project) -> dict[str, str]:
     claim = site.call(project.member, "POST", f"{queue}/claims?limit=1", {}).headers["location"]
     options = {"post_headers": {"Authorization": CANARY}}
     post(f"{queue}/subscriptions", {"subscriber": "https://example.com/", "options": options})
+    signal = {"subscriber": f"https://example.com/signal/rsw1.{CANARY}"}
+    post("/messaging/v2/queues/signals/subscriptions", signal)
     settings = [{"classification": "spark-defaults", "properties": {"spark.password": CANARY}}]
     application = {"type": "SPARK", "releaseLabel": "emr-7.5.0", "runtimeConfiguration": settings}
     created = post("/emr-serverless/applications", application | {"clientToken": "a"})
@@ -137,6 +139,17 @@ def test_listed_arn_does_not_end_a_subscription(project: Project) -> None:
     for token, query in ((project.reader, ""), ("", ""), ("", "&Token=00")):
         assert site.call(token, "GET", target + query).status == 403
     assert site.sns(project.reader, "ListSubscriptions")["Subscriptions"] == [listed]
+
+
+def test_listed_subscription_hides_the_secret_of_a_signal_url(project: Project) -> None:
+    site, url = project.site, f"https://example.com/signal/rsw1.{CANARY}"
+    topic = site.sns(project.member, "CreateTopic", Name="signals")["TopicArn"]
+    site.sns(project.member, "Subscribe", TopicArn=topic, Protocol="https", Endpoint=url)
+    for token, is_shown in ((project.member, True), (project.reader, False)):
+        assert (
+            CANARY in str(site.sns(token, "ListSubscriptionsByTopic", TopicArn=topic))
+        ) == is_shown
+    site.sns(project.member, "DeleteTopic", TopicArn=topic)
 
 
 def test_read_acl_of_a_private_secret_allows_no_change(project: Project) -> None:

@@ -5,19 +5,16 @@ Secrets in signal URLs and queue signatures are shown only to callers that may c
 
 from __future__ import annotations
 
-import re
-
 import msgspec
 
 from core.api.call import ApiRequest
 from core.api.fault import forbidden
 from core.api.validation import T
+from core.auth.url_secrets import mask_url_secrets
 from core.json_types import JsonObject
 from meterd.alarms.alarms import Actor, render_alarm
 from meterd.tables.alarm import AlarmRow
 
-HIDDEN = "******"
-SECRET = re.compile(r"rsw1\.[\w=-]+|(?<=[?&]signature=)[\w%=+-]+")
 ALL_PROJECTS_RULE = "segregation"
 
 
@@ -50,7 +47,7 @@ def redact_secrets(call: ApiRequest, project_id: str, value: T) -> T:
     """
     if call.is_allowed("telemetry:change_alarm", {"project_id": project_id}):
         return value
-    redacted: T = msgspec.json.decode(SECRET.sub(HIDDEN, msgspec.json.encode(value).decode()))
+    redacted: T = msgspec.json.decode(mask_url_secrets(msgspec.json.encode(value).decode()))
     return redacted
 
 
