@@ -32,14 +32,14 @@ def thinned(
 
     The remaining ones are about evenly spaced, so that the history shrinks in small steps.
     """
-    kept = list(checkpoints)
-    while len(kept) > count_max:
+    remaining = list(checkpoints)
+    while len(remaining) > count_max:
         gaps = [
-            (kept[i + 1].position - kept[i - 1].position, i)
-            for i in range(1, len(kept) - 1)
-            if kept[i].position not in required
+            (remaining[i + 1].position - remaining[i - 1].position, i)
+            for i in range(1, len(remaining) - 1)
+            if remaining[i].position not in required
         ]
         if not gaps:
             break
-        del kept[min(gaps)[1]]
-    return kept
+        del remaining[min(gaps)[1]]
+    return remaining

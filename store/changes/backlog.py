@@ -113,8 +113,8 @@ class BacklogStatus(msgspec.Struct, array_like=True, frozen=True):
 
 def appended(backlog: Backlog, changes: Sequence[Change]) -> Backlog:
     """Return the backlog with the changes that its tail does not already hold."""
-    held = set(backlog.tail)
-    return replace(backlog, tail=(*backlog.tail, *(new for new in changes if new not in held)))
+    in_tail = set(backlog.tail)
+    return replace(backlog, tail=(*backlog.tail, *(new for new in changes if new not in in_tail)))
 
 
 def acknowledged(backlog: Backlog, backlog_id: int, position: int) -> Backlog:
@@ -153,12 +153,12 @@ def over_limits(statuses: Sequence[BacklogStatus]) -> Iterator[tuple[BacklogStat
     by_account: dict[str, list[BacklogStatus]] = defaultdict(list)
     for status in sorted(statuses, key=lambda status: status.oldest_us):
         by_account[status.address.account].append(status)
-    for own in by_account.values():
-        abandoned = set([status for status in own if status.error][:-ACCOUNT_FAILING_MAX])
-        yield from ((status, status.count) for status in own if status in abandoned)
-        kept = [status for status in own if status not in abandoned]
-        excess = sum(status.count for status in kept) - ACCOUNT_CHANGES_MAX
-        for status in sorted(kept, key=lambda status: -status.count):
+    for of_account in by_account.values():
+        abandoned = set([status for status in of_account if status.error][:-ACCOUNT_FAILING_MAX])
+        yield from ((status, status.count) for status in of_account if status in abandoned)
+        remaining = [status for status in of_account if status not in abandoned]
+        excess = sum(status.count for status in remaining) - ACCOUNT_CHANGES_MAX
+        for status in sorted(remaining, key=lambda status: -status.count):
             if excess > 0:
                 yield status, min(excess, status.count)
             excess -= status.count

@@ -141,7 +141,7 @@ class BacklogStore:
         await self._delete_pages(source.address, [*(before.pages if before else ()), *pages], after)
 
     async def _write_page(self, address: Address, changes: Sequence[Change]) -> Page:
-        """Store a page that expires, so that a crash cannot leave it behind for ever."""
+        """Store a page that expires, so that the expirer removes it after a crash."""
         page, now_us = Page(self._new_id(), len(changes), changes[0].time_us), self._env.wall_us()
         expires_s = (now_us + backlogs.RETENTION_US) // 1_000_000
         record = ObjectRecord(now_us, 0, "", "", {}, (), 0, expires_s)

@@ -20,7 +20,7 @@ def test_extremely_long_number_is_rejected() -> None:
         "newest": "",
         "uploads": LONG_NUMBER,
     }
-    assert lifecycle.example_of(form) == {"Status": "Enabled", "Filter": {"Prefix": ""}}
+    assert lifecycle.cli_configuration([], form) == ""
     with pytest.raises(Refused, match="positive integer"):
         lifecycle.new_rule(form)
     form = {"kind": "", "protocol": "tcp", "port": LONG_NUMBER, "source": "all", "range": ""}

@@ -1,4 +1,4 @@
-"""The creator of a volume transfer, without whom the transfer cannot be accepted."""
+"""The creator of a volume transfer. A transfer ends when its creator loses access."""
 
 from __future__ import annotations
 
