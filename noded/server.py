@@ -25,7 +25,7 @@ from core.rpc.mtls import AUTHORITY, AUTHORITY_KEY, MEMBERSHIP_FILE, Trust
 from core.rpc.queue_client import DAEMON, NotSent, QueueClient
 from core.rpc.queue_server import QueueCalls
 from noded import controllers, key_rotation, wire
-from noded.cluster_state.settings import joining, primary_rows
+from noded.cluster_state.settings import catch_up, joining, primary_rows
 from noded.format_agreement import promise
 from noded.gossip import accept_membership
 from noded.node_report import build_report
@@ -72,6 +72,7 @@ class NodeServer:
             wire.HTTPS_CERTIFICATE: self._https_certificate,
             wire.REPORT: lambda: wire.encode(build_report(installation, env.wall_us())),
             wire.BACKUP_STATUS: lambda: wire.encode(read_status(installation)),
+            wire.PROTECTIONS: lambda: wire.encode(catch_up.synchronized_protections(installation)),
         }
         self.frames = FrameServer(
             env,

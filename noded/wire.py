@@ -48,6 +48,7 @@ REPORT = 45  # Returns a `noded.node_report.NodeReport`.
 READ_SETTINGS = 46
 WRITE_SETTINGS = 47
 BACKUP_STATUS = 48  # Returns the node's `core.backup_status.BackupStatus`.
+PROTECTIONS = 49  # Returns the rows of `tls` and `encrypt_objects` that the node has synchronized.
 # With high availability, any controller serves these and the operations marked "primary only".
 AUTHORITY_KEY = 30  # Only for a caller that the list names as a controller. Returns the CA key.
 REMOVE_NODE = 31  # Takes a `RemoveRequest` and returns a `Removed`.

@@ -28,7 +28,11 @@ from cli.cloud.backup_notices import startup_notices
 from cli.cloud.init_data_dir import check_keys_not_lost, device_paths
 from cli.cloud.logs import failure_lines
 from cli.cloud.optional_services import apply_without
-from cli.cloud.public_address import certificate_options, public_options
+from cli.cloud.public_address import (
+    certificate_options,
+    public_options,
+    refresh_self_signed_certificate,
+)
 from cli.cloud.service_manager import notify_ready, service_startup
 from cli.locate_data_dir import default_data
 from cli.options import data_option, without_option
@@ -331,6 +335,11 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     if is_primary or not is_member:  # Other nodes receive the object keys when they join.
         keyring.create(installation.object_keys, RealEnv())
     device_cluster_record.adopt_newer(installation)
+    if is_member:
+        from noded.cluster_state.settings.catch_up import adopt_protections
+
+        if adopt_protections(installation):
+            refresh_self_signed_certificate(installation)
     reader, writer = os.pipe()
     log_path = installation.logs / "supervisor.log"
     arguments = ["--data", str(installation.data), "--ready-fd", str(writer)]

@@ -163,7 +163,7 @@ def _controller_lines(status: Status) -> list[str]:
         DEGRADED: (
             "some requests fail, as described above"
             if status.get("outages")
-            else "the APIs work, but may not survive another failure"
+            else "the APIs work, but the problems below need attention"
         ),
         UNAVAILABLE: "the APIs cannot store changes",
         DISABLED: "the control plane depends on the primary node",

@@ -78,7 +78,12 @@ def test_nodes_inherit_settings_and_report_their_faults(
     alpha.command("config", "set", "tls", "false")
     wait_until(lambda: not Installation(gamma.data).config().certificate)
     wait_until(lambda: "ok   shared settings" in gamma.command("doctor", check=False))
+    wait_until(lambda: not Installation(beta.data).config().certificate)
+    beta.down()
     gamma.command("config", "set", "tls", "true")
+    wait_until(lambda: serves_https(alpha, ca_file) and serves_https(gamma, ca_file))
+    assert "http://" not in beta.command("up", "--detach")
+    assert health(beta, ca_file) == ["OK"]
     wait_until(lambda: all(serves_https(node, ca_file) for node in cluster))
 
     (tmp_path / "faults").write_text(json.dumps({"clock_skew_s": 86_400}))

@@ -322,6 +322,7 @@ def test_messages_match_the_documentation() -> None:
             "READ_SETTINGS",
             "WRITE_SETTINGS",
             "BACKUP_STATUS",
+            "PROTECTIONS",
         )
     }
     documented_fields = {name: (body, reply) for name, _, body, reply in rows}
