@@ -17,6 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from core.ballot import pack_ballot
 from core.checksum import block_sums
+from core.errors import Corrupt
 from objectd import wire
 from objectd.device import FULL_RESERVE_BYTES, Device
 from objectd.identity import DeviceIdentity
@@ -230,7 +231,14 @@ class DeviceHistory(RuleBasedStateMachine):
         sealed = [n for n in self.device.log.segments if n != self.device.log.active]
         if sealed:
             segment = data.draw(st.sampled_from(sealed))
-            self.run(compact.compact_segment(self.device, segment))
+            try:
+                self.run(compact.compact_segment(self.device, segment))
+            except Corrupt as error:
+                # A torn group without its first sector cannot be told from damage. The device has
+                # then reported a loss, and `compact_once` salvages the segment.
+                if error.code != "DamagedLog" or not self.device.state.doubt:
+                    raise
+                self.run(compact.salvage_segment(self.device, segment))
             assert segment not in self.device.log.segments
 
     @rule(size=st.integers(0, 1 << 17))

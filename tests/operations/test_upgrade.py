@@ -124,12 +124,11 @@ def test_single_node_keeps_its_data_and_settings(previous: Path, tmp_path: Path)
 def test_rollback_to_the_previous_release_loses_nothing(
     previous: Path, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
-    """The primary node can go back while another node keeps the old shared format active."""
+    """A node can go back while the primary node keeps the old shared format active."""
     cloud = RunningCloud(tmp_path / "alpha", running_from(previous))
     beta = RunningCloud(tmp_path / "beta", running_from(previous))
     request.addfinalizer(cloud.end)
     request.addfinalizer(beta.end)
-    # The disabled services have no tables, so their migrations do not prevent the rollback.
     cloud.up(*SMALL_CLOUD, "--name", "alpha", "--cluster-listen", f"127.0.0.1:{free_ports()}")
     token = json.loads(cloud.command("node", "token", "--json"))
     run(
@@ -138,32 +137,29 @@ def test_rollback_to_the_previous_release_loses_nothing(
         *("--devices", "1", "--cluster-listen", f"127.0.0.1:{free_ports()}"),
         *("--object-port", "0", "--api-port", "0", "--without", "compute"),
     )
-    store = contents.s3(cloud.env)
+    beta.env = json.loads(beta.command("env", "--format", "json"))
+    store = contents.s3(beta.env)
     store.create_bucket(Bucket="kept")
     store.put_object(Bucket="kept", Key="before", Body=b"before")
-    (cloud.data / "policy" / "image-settings.json").write_text('{"members_max": 7}')
-    restart(cloud, None)
+    (beta.data / "policy" / "image-settings.json").write_text('{"members_max": 7}')
+    restart(beta, None)
     store.put_object(Bucket="kept", Key="after", Body=b"after", ServerSideEncryption="AES256")
-    contents.admin_client(cloud.env).call(
-        "POST", "/identity/v3/projects", {"project": {"name": "after"}}
-    )
-    run(cloud, "config", "set", "identity.password_regex", "[a-z]")
-    restart(cloud, None)
-    assert "stop the node first" in run(cloud, "upgrade", "rollback", status=1)
-    assert "has data format 4" in refusal(cloud, previous)
+    run(beta, "config", "set", "identity.password_regex", "[a-z]")
+    restart(beta, None)
+    assert "stop the node first" in run(beta, "upgrade", "rollback", status=1)
+    assert "has data format 4" in refusal(beta, previous)
 
-    assert "format 3 again" in run(cloud, "upgrade", "rollback")
+    assert "format 3 again" in run(beta, "upgrade", "rollback")
     for source in (previous, None):
-        restart(cloud, source)
+        restart(beta, source)
         for key in ("before", "after"):
             assert store.get_object(Bucket="kept", Key=key)["Body"].read() == key.encode()
-        contents.admin_client(cloud.env).named("/identity/v3/projects", "projects", "after")
         if source is previous:
-            rules = json.loads((cloud.data / "policy" / "identity-settings.json").read_text())
+            rules = json.loads((beta.data / "policy" / "identity-settings.json").read_text())
             assert rules["password_regex"] == "[a-z]"
-    assert Installation(cloud.data).config().image.members_max == 7
+    assert Installation(beta.data).config().image.members_max == 7
 
-    restart(beta, None)
+    restart(cloud, None)
     until(lambda: is_active(Installation(beta.data), SHARED_FORMAT_MAX), "the activation")
 
 

@@ -19,7 +19,7 @@ from authd.login.totp import STEP_S, passcode
 from core.api.fault import Fault
 from core.real import RealEnv
 from core.settings.identity import IdentitySettings
-from tests.support.identity_harness import IdentityHarness, Reply
+from tests.support.identity_harness import ANY_PASSWORD, IdentityHarness, Reply
 
 SECRET = b"12345678901234567890"
 RULES = {"multi_factor_auth_enabled": True, "multi_factor_auth_rules": [["password", "totp"]]}
@@ -173,7 +173,9 @@ def test_lockout_does_not_affect_known_addresses(tmp_path: Path) -> None:
 
     At a known address, only failures from that address count.
     """
-    settings = IdentitySettings(lockout_failure_attempts=3, lockout_duration_s=60)
+    settings = IdentitySettings(
+        lockout_failure_attempts=3, lockout_duration_s=60, password_regex=ANY_PASSWORD
+    )
     site = IdentityHarness(tmp_path, settings=settings)
     site.make("user", name="u", password="right")
 
