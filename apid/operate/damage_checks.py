@@ -15,7 +15,6 @@ from core.observability.metric_catalog import DAMAGED_DATA
 from core.rpc import queue_client, queue_wire
 from core.rpc.queue_damage import Problem
 from core.rpc.queue_logs import call_logs
-from meterd.prometheus.scrape import parse_exposition
 from noded.scraping import METRICS, fetch_exposition
 from store.cluster_store import ClusterStore
 from store.connect import connect
@@ -95,6 +94,8 @@ async def _check_daemon(name: str, ports: dict[str, int]) -> list[Finding]:
 
 def damage_findings(page: str) -> Iterator[Finding]:
     """Yield a finding for each damage report in the metrics of a daemon. Pure."""
+    from meterd.prometheus.scrape import parse_exposition  # Telemetry may be disabled.
+
     for sample in parse_exposition(page):
         if sample.labels["__name__"] == DAMAGED_DATA.name:
             kind = sample.labels["kind"]
