@@ -15,7 +15,6 @@ from core.observability.metric_catalog import DAMAGED_DATA
 from core.rpc import queue_client, queue_wire
 from core.rpc.queue_damage import Problem
 from core.rpc.queue_logs import call_logs
-from noded.scraping import METRICS, fetch_exposition
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from volume.objects import StoreObjects
@@ -84,6 +83,8 @@ def queue_finding(problem: Problem) -> Finding:
 
 
 async def _check_daemon(name: str, ports: dict[str, int]) -> list[Finding]:
+    from noded.scraping import METRICS, fetch_exposition  # It imports telemetry.
+
     try:
         return (
             [*damage_findings(await fetch_exposition(ports[METRICS]))] if METRICS in ports else []

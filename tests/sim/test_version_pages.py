@@ -171,7 +171,7 @@ def test_concurrent_deletes_leave_no_page_or_blob() -> None:
 
     # With this seed, no retry finds that its earlier attempt took effect. Such a retry deletes no
     # page (`page-outcome-assumed`).
-    on_cloud(scenario, seed=5)
+    on_cloud(scenario, seed=7)
 
 
 def test_sweep_keeps_blobs_that_move_between_pages_and_the_record() -> None:
