@@ -114,7 +114,7 @@ CAUGHT_BY = {
     "damage-is-torn": 5,
     "digest-ignores-versions": 3,
     "index-trusted": 5,
-    "locks-by-own-clock": 143,
+    "locks-by-own-clock": 201,
     "no-catch-up": 1,
     "no-doubt": 5,
     "series-not-kept": 13,

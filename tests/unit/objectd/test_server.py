@@ -621,7 +621,7 @@ def test_malformed_calls_get_a_reply(calls) -> None:
         for operation, device, head, body in calls:
             async with asyncio.timeout(30):
                 frame = await node.link.request(operation, device, head, body)
-            assert frame.status in range(wire.NEW_RING + 1)
+            assert frame.status in range(wire.NO_SHARED_MEMORY + 1)
         assert (await node.accept(b"sane", ballot(10**12), body_parts(1))).status in {
             wire.OK,
             wire.STALE,
