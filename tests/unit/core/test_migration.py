@@ -123,6 +123,8 @@ def test_an_upgrade_loses_no_row(schema: Schema, tmp_path: Path) -> None:
 
     for revision in revisions:
         before, after = asyncio.run(upgraded(revision))
+        if (schema.version_table, revision) == ("database_version", "0001"):
+            before["database_quota"] += 1  # The existing project gets an unlimited history quota.
         assert after == before, f"from {revision}"
 
 
