@@ -229,7 +229,7 @@ def check_fixed(desired: DesiredSettings, changes: Collection[Change]) -> None:
 def check_protections(desired: DesiredSettings, changes: Collection[Change]) -> None:
     """Raise Conflict if a node other than the primary node would turn off a protection.
 
-    The change would apply to all nodes, which an operator who works on one node may not intend.
+    The change would apply to all nodes, but the operator may intend to change only this node.
     """
     for change in changes:
         if change.key in PROTECTIONS and not change.new and desired.is_shared(change.key):

@@ -59,7 +59,7 @@ class Document(msgspec.Struct, frozen=True):
         ttl_s: The message's lifetime, or 0 for the queue's default.
         signed_url: If set, it must allow the post. Otherwise the caller has authorized the post.
         subscribers: HTTP URLs that are first subscribed to the queue, for `subscription_ttl_s`.
-        user_id: The user with whom those subscriptions end.
+        user_id: The user whose deletion ends those subscriptions.
     """
 
     project_id: str

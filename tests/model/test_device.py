@@ -234,7 +234,7 @@ class DeviceHistory(RuleBasedStateMachine):
             try:
                 self.run(compact.compact_segment(self.device, segment))
             except Corrupt as error:
-                # A torn group without its first sector cannot be told from damage. The device has
+                # A torn group without its first sector looks the same as damage. The device has
                 # then reported a loss, and `compact_once` salvages the segment.
                 if error.code != "DamagedLog" or not self.device.state.doubt:
                     raise

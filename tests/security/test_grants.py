@@ -1,4 +1,4 @@
-"""Every bearer grant ends as the table in docs/reference/grants.md says."""
+"""Every bearer grant ends as specified in the table in docs/reference/grants.md."""
 
 from __future__ import annotations
 
