@@ -15,16 +15,21 @@ OBJECT_PORT :=
 API_PORT :=
 DATA_OPTION = $(if $(DATA),--data "$(DATA)")
 PORT_OPTIONS = $(if $(OBJECT_PORT),--object-port "$(OBJECT_PORT)") $(if $(API_PORT),--api-port "$(API_PORT)")
+# Settings for `make long`.
+FAILED :=
+AGAIN :=
+JOBS := 2
+SUITE_OPTIONS = --jobs $(JOBS) $(if $(FAILED),--mode failed) $(if $(AGAIN),--mode again)
 # Cache bytecode: daemons and commands start hundreds of times, and would recompile every time.
 unexport PYTHONDONTWRITEBYTECODE
 # After `sudo make`, return the virtual environment to the clone's owner, who then needs no sudo.
 HAND_OVER = [ -O . ] || [ "$$(id -u)" != 0 ] || chown -hR --reference=. $(VENV)
 
-.PHONY: help setup dev guests install uninstall packages up test long fmt lint types imports tidy quick sim databases api system bench pictures gallery docs clean
+.PHONY: help setup dev guests install uninstall packages up test long stale results fmt lint types imports tidy quick sim databases api system bench pictures gallery docs clean
 
 help: ## List the targets
 	@awk -F':.*## ' '/^[a-z]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
-	@echo "Long test targets:" && "$(PYTHON)" -B -m tests.support.long_targets
+	@echo "Suites of long tests:" && "$(PYTHON)" -B -m tests.suites.table
 
 setup: $(RUN_STAMP) guests ## Install Debian packages and create .venv
 
@@ -76,11 +81,17 @@ imports: $(DEV_STAMP) ## Check the direction of imports
 tidy: $(DEV_STAMP) ## List the ten longest files and functions
 	@$(BIN)/python -m tests.tidy.sizes
 
-long: dev ## Run all long test targets in turn and print their times (several hours)
-	@$(BIN)/python -m tests.support.long_runner
+long: dev ## Run or resume all suites (hours); accepts FAILED=1, AGAIN=1 and JOBS=N
+	@exec $(BIN)/python -m tests.suites run $(SUITE_OPTIONS)
 
 long-%: dev
-	@$(BIN)/python -m tests.support.long_runner $*
+	@exec $(BIN)/python -m tests.suites run $* $(SUITE_OPTIONS)
+
+stale: $(DEV_STAMP) ## List the suites whose packages or tests changed after their last pass
+	@$(BIN)/python -m tests.suites stale
+
+results: $(DEV_STAMP) ## Regenerate docs/reference/test-results.md from tests/results
+	@$(BIN)/python -m tests.suites page
 
 quick: $(DEV_STAMP) ## Run the tests that start no daemons (under two minutes)
 	@$(BIN)/python -m pytest -n 2 -q tests/tidy tests/unit tests/property tests/contract

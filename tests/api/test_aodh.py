@@ -5,15 +5,13 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-import sys
-from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.support import tempest_run, tool_install
+from tests.support import figures, tempest_run, tool_install
 from tests.support.served_harness import ServedHarness
 from tests.support.telemetry_harness import TelemetryHarness
 
@@ -24,7 +22,6 @@ PACKAGES = (
     "aodhclient==3.12.0",
 )
 SUITE = "telemetry_tempest_plugin.aodh"
-ALWAYS_SKIPPED_COUNT = 3  # The suite skips these on every cloud because of Aodh bugs.
 
 
 @pytest.fixture
@@ -48,9 +45,7 @@ def test_aodh_live_suite_passes(served: ServedHarness, tools: Path, tmp_path: Pa
     text = tempest_run.configuration(served, workspace, service_available=available)
     run = partial(tempest_run.run, workspace, text, SUITE, concurrency=1, timeout_s=900)
     results, output = served.wait(partial(run, tools=tools))
-    counts = Counter(results.values())
-    sys.stdout.write(f"aodh: {dict(counts)}\n")
-    assert counts == {"ok": 43, "SKIPPED": ALWAYS_SKIPPED_COUNT}, output[-20_000:]
+    figures.check("telemetry-tempest-plugin, Aodh", results, output)
 
 
 def test_aodhclient_functional_tests_pass(

@@ -19,7 +19,7 @@ import pytest
 import requests
 from botocore.exceptions import BotoCoreError, ClientError
 
-from tests.api.test_bucket_programs import PROGRAMS, TOOLS_DIR, needs
+from tests.api.test_bucket_programs import PROGRAMS, TOOLS_DIR
 from tests.support import tool_install
 from tests.support.load_clock import now_s
 from tests.support.running_cloud import Killer, RunningCloud, kill
@@ -63,7 +63,6 @@ def receive_keys(sqs: Any, url: str, expected: set[str]) -> set[str]:
     return keys
 
 
-@needs("micromamba")
 def test_terraform_connects_a_bucket_to_a_queue(cloud: RunningCloud, tmp_path: Path) -> None:
     """A second plan is empty, S3 and Swift writes arrive, and destroy leaves nothing."""
     prefix = tool_install.conda(

@@ -28,15 +28,6 @@ TERRAFORM_PROVIDER = "github.com/terraform-providers/terraform-provider-aws@v1.6
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
-def needs(*commands: str) -> pytest.MarkDecorator:
-    """Skip a test unless these commands exist.
-
-    Debian lacks them or ships versions that are too old.
-    """
-    missing = [command for command in commands if shutil.which(command) is None]
-    return pytest.mark.skipif(bool(missing), reason=f"not on this machine: {', '.join(missing)}")
-
-
 class MinioClient:
     """MinIO's client, with this cloud configured as the alias `ring`."""
 
@@ -57,7 +48,6 @@ class MinioClient:
         return result.stdout + result.stderr
 
 
-@needs("go")
 def test_mc_manages_a_bucket(cloud: RunningCloud, small_tree: Path, tmp_path: Path) -> None:
     """Covers version, retention, legalhold, ilm, anonymous, encrypt, tag, mirror, undo."""
     mc = MinioClient(cloud)
@@ -108,18 +98,19 @@ def test_mc_manages_a_bucket(cloud: RunningCloud, small_tree: Path, tmp_path: Pa
     assert mc("cat", "ring/managed/large") == path.read_text()
 
 
-@needs("go")
 def test_go_sdk_bucket_features(cloud: RunningCloud) -> None:
     """Covers versions, locks, lifecycle, encryption, transfers and signed URLs."""
     program = TOOLS_DIR / "go-sdk"
     # Clients run in an empty environment, without this machine's proxy settings and Go caches.
-    tool_install.run("go", "build", "-C", PROGRAMS / "go", "-o", program, ".")
+    tool_install.run(
+        tool_install.program("go", "go-nocgo"), "build", "-C", PROGRAMS / "go", "-o", program, "."
+    )
     cloud.run(program, "go-sdk")
 
 
-@needs("node", "npm")
 def test_javascript_sdk_bucket_features(cloud: RunningCloud) -> None:
     """Covers the Go test's features, plus streams of unknown length, CORS and forms."""
+    tool_install.program("npm", "nodejs")
     directory = TOOLS_DIR / "javascript"
     shutil.copytree(PROGRAMS / "javascript", directory, dirs_exist_ok=True)
     with tool_install.install_lock():
@@ -159,7 +150,6 @@ def test_curl_uploads_while_offering_http2(cloud: RunningCloud, tmp_path: Path) 
             assert downloaded.read_bytes() == source.read_bytes()
 
 
-@needs("go")
 def test_terraform_bucket_has_no_drift(cloud: RunningCloud, tmp_path: Path) -> None:
     """A second plan is empty, a changed variable applies, and destroy leaves nothing."""
     program, provider = (

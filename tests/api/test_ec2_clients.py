@@ -15,7 +15,7 @@ from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
 from tests.api import test_ansible
 from tests.api.test_bucket_events import client
-from tests.api.test_bucket_programs import PROGRAMS, TOOLS_DIR, needs
+from tests.api.test_bucket_programs import PROGRAMS, TOOLS_DIR
 from tests.support import tool_install
 from tests.support.doc_page import run_page
 from tests.support.running_cloud import RunningCloud
@@ -213,11 +213,10 @@ def test_openstack_resources_are_usable_through_ec2(cloud: RunningCloud, tmp_pat
     ec2.delete_key_pair(KeyName="native")
 
 
-@needs("micromamba")
 def test_terraform_has_no_drift(cloud: RunningCloud, tmp_path: Path) -> None:
     """A second plan is empty, a volume grows in place, and destroy leaves nothing."""
     prefix = tool_install.conda(
-        TOOLS_DIR / "terraform-aws", "terraform", "terraform-provider-aws=6"
+        TOOLS_DIR / "terraform-aws-6", "terraform", "terraform-provider-aws=6"
     )
     shutil.copy(PROGRAMS / "ec2.tf", tmp_path)
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.api.test_orchestration import tools
-from tests.support import tempest_run
+from tests.support import figures, tempest_run
 from tests.support.running_cloud import RunningCloud
 
 __all__ = ["tools"]
@@ -87,7 +87,7 @@ def run_suite(
 def test_heat_zaqar_tests_pass(cloud: RunningCloud, tools: Path, tmp_path: Path) -> None:
     """Covers event sinks, wait conditions and software deployments through Zaqar."""
     results, output = run_suite(cloud, tools, tmp_path, f"{SUITE}.*{ZAQAR_TESTS}")
-    assert list(results.values()) == ["ok"] * 3, output[-20_000:]
+    figures.check("heat-tempest-plugin, Zaqar", results, output)
 
 
 def test_heat_functional_suite_passes(cloud: RunningCloud, tools: Path, tmp_path: Path) -> None:

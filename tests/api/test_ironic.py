@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import json
 import os
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.support import tempest_run, tool_install
+from tests.support import figures, tempest_run, tool_install
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -27,7 +26,10 @@ EXCLUDED = (
     r"portgroup|deploy_template|test_shards|test_console|TestNodes\.test_set_console_mode|raid"
     "|logical_disk_properties|can_bios_get|can_get_indicator_state"
 )
-PASSED_COUNT = {"admin": 270, "rbac_defaults": 88}
+FIGURES = {
+    "admin": "ironic-tempest-plugin, admin",
+    "rbac_defaults": "ironic-tempest-plugin, rbac_defaults",
+}
 SDK_SCRIPT = """
 import openstack
 metal = openstack.connect().baremetal
@@ -126,7 +128,6 @@ def test_tempest_plugin_passes(
     results, output = tempest_run.run(
         workspace, text, regex, concurrency=3, timeout_s=1200, tools=tools
     )
-    (tmp_path / "tempest.log").write_text(output)
-    counts = Counter(results.values())
-    assert not counts["FAILED"], output[-20_000:]
-    assert subset or counts["ok"] == PASSED_COUNT[suite], counts
+    assert "FAILED" not in results.values(), output[-20_000:]
+    if not subset:
+        figures.check(FIGURES[suite], results, output)

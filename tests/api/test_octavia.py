@@ -8,8 +8,6 @@ from __future__ import annotations
 import base64
 import json
 import os
-import sys
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -17,7 +15,7 @@ from typing import Any
 import pytest
 
 from balancerd.api.kinds import PROVIDERS
-from tests.support import tempest_run, tool_install
+from tests.support import figures, tempest_run, tool_install
 from tests.support.running_cloud import RunningCloud
 from tests.support.two_node_lab import TwoNodeLab, until
 
@@ -33,7 +31,6 @@ EXCLUDED = (
     "test_amphora|test_availability_zone|test_flavor|(?i:udp_|sctp_)|prometheus_|_PING_"
     "|test_HTTP_LC_backup_member_list"
 )
-PASSED_COUNT = 452
 POLL_INTERVAL_S = 0.1
 
 
@@ -151,7 +148,6 @@ def test_octavia_tempest_plugin_passes(cloud: RunningCloud, tools: Path, tmp_pat
         inside=cloud.inside,
         tools=tools,
     )
-    (tmp_path / "tempest.log").write_text(output)
-    counts = Counter(results.values())
-    sys.stdout.write(f"octavia: {dict(counts)}\n")
-    assert counts == {"ok": len(results) if subset else PASSED_COUNT}, output[-20_000:]
+    assert set(results.values()) == {"ok"}, output[-20_000:]
+    if not subset:
+        figures.check("octavia-tempest-plugin, without the excluded tests", results, output)

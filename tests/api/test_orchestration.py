@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import tool_install
+from tests.support import figures, tool_install
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -61,7 +61,7 @@ def test_heat_api_suite_passes(cloud: RunningCloud, tools: Path) -> None:
     )
     print(process.stderr[-20_000:], file=sys.stderr)
     assert process.returncode == 0
-    assert "Ran 47 tests" in process.stderr
+    figures.check_summary("heat-tempest-plugin, gabbi", process.stderr)
 
 
 def test_aws_cli_deploys_stacks(cloud: RunningCloud, tools: Path) -> None:

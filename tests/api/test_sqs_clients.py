@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.support import load_clock, tool_install
+from tests.support import figures, load_clock, tool_install
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -24,7 +24,6 @@ PACKAGES = (
     *("celery==5.7.0", f"kombu[sqs]=={KOMBU_VERSION}"),
     *("pytest==9.1.1", "pytest-rerunfailures==16.7"),
 )
-KOMBU_PASSES = 40
 # This test expects the 404 of the emulator GoAws for a repeated deletion. SQS returns 200.
 EMULATOR_TEST = "test_ack_invalid_receipt_with_backoff"
 TASK_COUNT = 1000
@@ -78,7 +77,7 @@ def test_kombu_integration_suite_passes(cloud: RunningCloud, tools: Path) -> Non
         *("--disable-warnings", "-k", f"not {EMULATOR_TEST}", "t/integration/test_sqs.py"),
         cwd=download_kombu(tools),
     )
-    assert f"{KOMBU_PASSES} passed" in result.stdout, result.stdout
+    figures.check_summary("kombu, SQS", result.stdout)
 
 
 @contextmanager

@@ -15,7 +15,7 @@ from botocore.exceptions import ClientError, WaiterError
 from tests.api import test_ansible
 from tests.api.test_block_openstack import connect_as_admin
 from tests.api.test_orchestration import TEMPLATE, cloud, tools
-from tests.support import tool_install
+from tests.support import figures, tool_install
 from tests.support.running_cloud import RunningCloud
 
 __all__ = ["cloud", "tools"]
@@ -23,7 +23,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 PROGRAMS = Path(__file__).parent / "programs"
 TOOLS_DIR = Path(tempfile.gettempdir()) / "ringstack-stack-programs"
 PROVIDER = "github.com/terraform-provider-openstack/terraform-provider-openstack/v3@v3.4.0"
-TERRAFORM = shutil.which("tofu") or shutil.which("terraform")
 WAITER_CONFIG = {"Delay": 1, "MaxAttempts": 120}
 
 
@@ -36,13 +35,9 @@ def test_heatclient_functional_tests_pass(cloud: RunningCloud, tools: Path) -> N
     result = cloud.run(
         "env", *variables, tools / "python", Path(__file__).with_name("heat_client.py")
     )
-    assert "Ran 38 tests" in result.stderr
-    assert result.stderr.endswith("\nOK\n")
+    figures.check_summary("python-heatclient", result.stderr)
 
 
-@pytest.mark.skipif(
-    not (TERRAFORM and shutil.which("go")), reason="needs go, and tofu or terraform"
-)
 def test_terraform_stack_has_no_drift(cloud: RunningCloud, tmp_path: Path) -> None:
     """A second plan is empty, a change applies, import works and destroy leaves nothing."""
     (tmp_path / "terraform-provider-openstack").symlink_to(tool_install.go(TOOLS_DIR, PROVIDER))
@@ -54,7 +49,9 @@ def test_terraform_stack_has_no_drift(cloud: RunningCloud, tmp_path: Path) -> No
 
     def terraform(size: int, *words: str) -> str:
         variables = (f"TF_CLI_CONFIG_FILE={tmp_path / 'rc'}", f"TF_VAR_size={size}", "TF_INPUT=0")
-        return cloud.run("env", *variables, str(TERRAFORM), *words, cwd=tmp_path).stdout
+        return cloud.run(
+            "env", *variables, tool_install.program("tofu", "opentofu"), *words, cwd=tmp_path
+        ).stdout
 
     def sizes() -> list[str]:
         return cloud.run("openstack", "volume", "list", "-f", "value", "-c", "Size").stdout.split()

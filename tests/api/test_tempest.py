@@ -7,18 +7,15 @@ if a listed test passes.
 
 from __future__ import annotations
 
-import sys
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support import tempest_run
+from tests.support import figures, tempest_run
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.long
-TEST_COUNT_MIN = 130
 SETTINGS = {
     "lockout_failure_attempts": 2,
     "lockout_duration_s": 5,
@@ -64,8 +61,6 @@ def test_tempest_identity_suite(strict_cloud: RunningCloud, tmp_path: Path) -> N
     results, output = tempest_run.run(
         workspace, configuration, r"^tempest\.api\.identity", concurrency=2, timeout_s=900
     )
-    counts = Counter(results.values())
-    sys.stdout.write(f"tempest.api.identity: {dict(counts)}\n")
-    assert len(results) >= TEST_COUNT_MIN, output[-6000:]
+    figures.check("tempest.api.identity", results, output)
     not_passed = {name for name, result in results.items() if result != "ok"}
     assert not_passed == KNOWN_FAILURES, output[-20_000:]

@@ -1,7 +1,7 @@
 """Tempest's `tempest.api.compute`, with real processes and two in-memory hosts.
 
-By default, a subset runs in a minute and a half. Set TEMPEST_COMPUTE to a regular expression to
-select other tests. The full results are in docs/reference/conformance-compute.md.
+Set TEMPEST_COMPUTE to a regular expression to run only a subset.
+The results are in docs/reference/conformance-compute.md.
 """
 
 from __future__ import annotations
@@ -11,24 +11,15 @@ import os
 import subprocess
 import sys
 import threading
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support import tempest_run
+from tests.support import figures, tempest_run
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.long
-DEFAULT_SUBSET = (
-    r"^tempest\.api\.compute\.(flavors|keypairs|limits|admin\.test_flavors|admin\.test_aggregates"
-    r"|admin\.test_live_migration"
-    r"|admin\.test_quotas|servers\.test_create_server|servers\.test_server_metadata"
-    r"|servers\.test_server_tags|servers\.test_list_server_filters"
-    r"|volumes\.test_attach_volume\.AttachVolumeTestJSON)"
-)
-TEST_COUNT_MIN = 110
 KNOWN_FAILURES = {  # See docs/reference/conformance-compute.md for the reasons.
     "admin.test_assisted_volume_snapshots.VolumesAssistedSnapshotsTest.test_volume_assisted_snapshot_create_delete",
     "servers.test_server_actions.ServerActionsV293TestJSON.test_rebuild_volume_backed_server",
@@ -141,20 +132,19 @@ def configuration(cloud: RunningCloud, workspace: Path) -> str:
 def test_tempest_compute_suite(compute_cloud: RunningCloud, tmp_path: Path) -> None:
     """All selected tests pass, except the documented failures."""
     workspace = tmp_path / "workspace"
-    regex = os.environ.get("TEMPEST_COMPUTE", DEFAULT_SUBSET)
+    subset = os.environ.get("TEMPEST_COMPUTE")
     results, output = tempest_run.run(
         workspace,
         configuration(compute_cloud, workspace),
-        regex,
-        concurrency=3,
-        timeout_s=1500,
+        subset or r"^tempest\.api\.compute",
+        concurrency=4,
+        timeout_s=3600,
     )
-    counts = Counter(results.values())
-    sys.stdout.write(f"tempest.api.compute: {dict(counts)}\n")
     failed = {
         name.removeprefix("tempest.api.compute.")
         for name, result in results.items()
         if result == "FAILED"
     }
     assert failed <= KNOWN_FAILURES, f"{sorted(failed - KNOWN_FAILURES)}\n{output[-20_000:]}"
-    assert counts["ok"] >= TEST_COUNT_MIN, output[-5000:]
+    if not subset:
+        figures.check("tempest.api.compute", results, output)

@@ -10,19 +10,15 @@ the run.
 from __future__ import annotations
 
 import os
-import sys
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support import disk_images, tempest_run
+from tests.support import disk_images, figures, tempest_run
 from tests.support.running_cloud import RunningCloud
 from tests.support.web_server import WebServer
 
-TEST_COUNT_MIN = 53
-LIST_COUNT_MIN = 17
 API = "tempest.api.image.v2."
 LISTING_TESTS = r"^tempest\.api\.image\.v2\.test_images\.ListUserImagesTest"
 IMPORT = "test_images.ImportImagesTest"
@@ -114,9 +110,7 @@ def test_tempest_image_suite(image_cloud: RunningCloud, web: WebServer, tmp_path
     results, output = tempest_run.run(
         workspace, text, r"^tempest\.api\.image", concurrency=2, timeout_s=600
     )
-    counts = Counter(results.values())
-    sys.stdout.write(f"tempest.api.image: {dict(counts)}\n")
-    assert counts["ok"] >= TEST_COUNT_MIN, output[-5000:]
+    figures.check("tempest.api.image", results, output)
     failed = {name for name, result in results.items() if result == "FAILED"}
     assert failed == set(), output[-20_000:]
     skipped = {name.replace(API, "") for name, result in results.items() if result == "SKIPPED"}
@@ -132,5 +126,5 @@ def test_tempest_image_listing_suite(
     workspace = tmp_path / "workspace"
     text = configuration(image_cloud, web, workspace, "raw,ami,ari,aki", enforced=False)
     results, output = tempest_run.run(workspace, text, LISTING_TESTS, concurrency=1, timeout_s=300)
-    assert Counter(results.values())["ok"] >= LIST_COUNT_MIN, output[-5000:]
+    figures.check("ListUserImagesTest", results, output)
     assert set(results.values()) == {"ok"}, output[-20_000:]

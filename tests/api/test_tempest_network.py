@@ -6,19 +6,16 @@ skipped tests. Any failure or unlisted skip fails the run.
 
 from __future__ import annotations
 
-import sys
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support import tempest_run
+from tests.support import figures, tempest_run
 from tests.support.network_host import ReportingHost
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.long
-TEST_COUNT_MIN = 235
 API = "tempest.api.network."
 EXTENDED = "admin.test_ports.PortsAdminExtendedAttrs"
 SKIPPED = {
@@ -123,10 +120,8 @@ def test_tempest_network_suite(network_cloud: RunningCloud, tmp_path: Path) -> N
         concurrency=2,
         timeout_s=600,
     )
-    counts = Counter(results.values())
-    sys.stdout.write(f"tempest.api.network: {dict(counts)}\n")
     failed = {name for name, result in results.items() if result == "FAILED"}
     assert failed == set(), output[-20_000:]
-    assert counts["ok"] >= TEST_COUNT_MIN, output[-5000:]
+    figures.check("tempest.api.network", results, output)
     skipped = {name.replace(API, "") for name, result in results.items() if result == "SKIPPED"}
     assert skipped == SKIPPED

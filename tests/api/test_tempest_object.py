@@ -5,18 +5,15 @@ See docs/reference/conformance-swift.md for the known failures.
 
 from __future__ import annotations
 
-import sys
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support import tempest_run
+from tests.support import figures, tempest_run
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-TEST_COUNT_MIN = 120
 API = "tempest.api.object_storage."
 KNOWN_FAILURES = {  # Features that /info does not advertise.
     "test_container_sync_middleware.ContainerSyncMiddlewareTest.test_container_synchronization",
@@ -43,8 +40,6 @@ def test_tempest_object_storage_suite(cloud: RunningCloud, tmp_path: Path) -> No
         concurrency=3,
         timeout_s=1200,
     )
-    counts = Counter(results.values())
-    sys.stdout.write(f"tempest.api.object_storage: {dict(counts)}\n")
     failed = {name.removeprefix(API) for name, result in results.items() if result == "FAILED"}
     assert failed == KNOWN_FAILURES, f"{sorted(failed ^ KNOWN_FAILURES)}\n{output[-30_000:]}"
-    assert counts["ok"] >= TEST_COUNT_MIN, output[-5000:]
+    figures.check("tempest.api.object_storage", results, output)

@@ -7,18 +7,15 @@ failure or unlisted skip fails the run.
 from __future__ import annotations
 
 import os
-import sys
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support import tempest_run
+from tests.support import figures, tempest_run
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.long
-TEST_COUNT_MIN = 180
 API = "tempest.api.volume."
 # These skip themselves because they need servers, networks or several backends.
 SKIPPED = {
@@ -104,9 +101,7 @@ def test_tempest_volume_suite(block_cloud: RunningCloud, tmp_path: Path) -> None
         concurrency=4,
         timeout_s=1200,
     )
-    counts = Counter(results.values())
-    sys.stdout.write(f"tempest.api.volume: {dict(counts)}\n")
-    assert counts["ok"] >= TEST_COUNT_MIN, output[-5000:]
+    figures.check("tempest.api.volume", results, output)
     failed = {name for name, result in results.items() if result == "FAILED"}
     assert failed == set(), output[-20_000:]
     skipped = {name.replace(API, "") for name, result in results.items() if result == "SKIPPED"}

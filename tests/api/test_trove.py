@@ -8,15 +8,14 @@ from __future__ import annotations
 import json
 import os
 import shutil
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.api.test_stack_programs import PROGRAMS, PROVIDER, TERRAFORM, TOOLS_DIR
-from tests.support import tempest_run, tool_install
+from tests.api.test_stack_programs import PROGRAMS, PROVIDER, TOOLS_DIR
+from tests.support import figures, tempest_run, tool_install
 from tests.support.engine_cloud import EngineCloud, engine_cloud, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -28,7 +27,10 @@ PACKAGES = (
 )
 CLASS_SUFFIXES = {"postgresql": "PostgreSQL", "mariadb": "MariaDB"}
 VOLUME_TYPE = "lvmdriver-1"  # The plugin's default.
-PASSED_COUNT = 11
+FIGURES = {
+    "postgresql": "trove-tempest-plugin, PostgreSQL",
+    "mariadb": "trove-tempest-plugin, MariaDB",
+}
 
 
 @pytest.fixture(scope="module")
@@ -155,14 +157,11 @@ def test_tempest_plugin_passes(
     results, output = tempest_run.run(
         workspace, text, regex, concurrency=6, timeout_s=1400, tools=tools
     )
-    (tmp_path / "tempest.log").write_text(output)
-    expected = len(results) if subset else PASSED_COUNT
-    assert Counter(results.values()) == {"ok": expected}, output[-20_000:]
+    assert set(results.values()) == {"ok"}, output[-20_000:]
+    if not subset:
+        figures.check(FIGURES[engine], results, output)
 
 
-@pytest.mark.skipif(
-    not (TERRAFORM and shutil.which("go")), reason="needs go, and tofu or terraform"
-)
 def test_terraform_resources_have_no_drift(cloud: EngineCloud, tmp_path: Path) -> None:
     """The users can log in, a second plan is empty, import works and destroy leaves nothing."""
     (tmp_path / "terraform-provider-openstack").symlink_to(tool_install.go(TOOLS_DIR, PROVIDER))
@@ -178,7 +177,9 @@ def test_terraform_resources_have_no_drift(cloud: EngineCloud, tmp_path: Path) -
     )
 
     def terraform(*words: str) -> str:
-        return cloud.run("env", *variables, str(TERRAFORM), *words, cwd=tmp_path).stdout
+        return cloud.run(
+            "env", *variables, tool_install.program("tofu", "opentofu"), *words, cwd=tmp_path
+        ).stdout
 
     terraform("apply", "-auto-approve")
     instance_id, address = (terraform("output", "-raw", name) for name in ("id", "address"))

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import json
-import sys
 import uuid
-from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,7 +12,7 @@ import openstack
 import pytest
 import requests
 
-from tests.support import tempest_run, tool_install
+from tests.support import figures, tempest_run, tool_install
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [
@@ -28,8 +26,6 @@ PACKAGES = (
     *("tempest==47.0.0", "zaqar-tempest-plugin==4.3.0"),
     *("python-openstackclient==10.5.0", "python-zaqarclient==4.7.0"),
 )
-POSITIVE_COUNT = 23
-NEGATIVE_COUNT = 112
 CLIENT_ID = str(uuid.UUID(int=1))
 
 
@@ -143,8 +139,7 @@ def test_zaqar_tempest_plugin_passes(cloud: RunningCloud, tools: Path, tmp_path:
     results, output = tempest_run.run(
         workspace, text, "zaqar_tempest_plugin.tests.v2", concurrency=2, timeout_s=900, tools=tools
     )
-    positive = Counter(result for name, result in results.items() if "_negative." not in name)
-    negative = Counter(result for name, result in results.items() if "_negative." in name)
-    sys.stdout.write(f"zaqar: positive {dict(positive)}, negative {dict(negative)}\n")
-    assert positive == {"ok": POSITIVE_COUNT}, output[-20_000:]
-    assert negative == {"ok": NEGATIVE_COUNT}, output[-20_000:]
+    positive = {name: result for name, result in results.items() if "_negative." not in name}
+    negative = {name: result for name, result in results.items() if "_negative." in name}
+    figures.check("zaqar-tempest-plugin, positive", positive, output)
+    figures.check("zaqar-tempest-plugin, negative", negative, output)

@@ -1,13 +1,12 @@
-"""The pytest option `--long-target`, which selects one target's tests and lets none be skipped."""
+"""The pytest option `--suite-counts`, which counts a suite's tests and lets none be skipped."""
 
 from __future__ import annotations
 
 from collections.abc import Generator
+from pathlib import Path
 from typing import TypeVar
 
 import pytest
-
-from tests.support.long_targets import TARGETS
 
 # The node IDs of all collected long tests, including the deselected ones.
 LONG_TESTS = pytest.StashKey[list[str]]()
@@ -15,21 +14,28 @@ Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--long-target", choices=list(TARGETS), help="select one long target's tests")
+    parser.addoption("--suite-counts", type=Path, help="file for the passed and failed counts")
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     config.stash[LONG_TESTS] = [item.nodeid for item in items if item.get_closest_marker("long")]
-    if name := config.getoption("long_target"):
-        items[:] = [item for item in items if TARGETS[name].contains(item.nodeid)]
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    if path := terminalreporter.config.getoption("suite_counts"):
+        passed, failed, errors = (
+            {report.nodeid for report in terminalreporter.stats.get(outcome, [])}
+            for outcome in ("passed", "failed", "error")
+        )
+        path.write_text(f"{len(passed - errors)} {len(failed | errors)}")
 
 
 def fail_if_skipped(config: pytest.Config, report: Report) -> Report:
-    """Turn a skip in a long target into a failure, because nothing else runs that test."""
-    if config.getoption("long_target") and report.skipped and isinstance(report.longrepr, tuple):
+    """Turn a skip in a suite into a failure, because nothing else runs that test."""
+    if config.getoption("suite_counts") and report.skipped and isinstance(report.longrepr, tuple):
         report.outcome = "failed"
-        report.longrepr = f"A prerequisite of this long target is missing. {report.longrepr[2]}"
+        report.longrepr = f"A prerequisite of this suite is missing. {report.longrepr[2]}"
     return report
 
 

@@ -110,4 +110,5 @@ def run(
         timeout=timeout_s,
     )
     output = result.stdout + result.stderr
+    (workspace / "output.log").write_text(output)
     return {match["name"]: match["result"] for match in RESULT.finditer(result.stdout)}, output

@@ -6,6 +6,7 @@ import contextlib
 import fcntl
 import json
 import os
+import shutil
 import subprocess
 import tempfile
 import venv
@@ -15,6 +16,7 @@ from pathlib import Path
 LOCK = Path(tempfile.gettempdir()) / "ringstack-tests-installing.lock"
 TIMEOUT_S = 900
 STAMP = "installed"
+PROGRAMS = Path(__file__).parents[2] / ".venv" / "programs"
 
 
 @contextlib.contextmanager
@@ -57,6 +59,7 @@ def go(directory: Path, module: str, release: str = "local") -> Path:
     """
     binary = directory / module.partition("@")[0].rpartition("/")[2]
     if not binary.exists():
+        program("go", "go-nocgo")
         with install_lock(), tempfile.TemporaryDirectory() as sources:
             if not binary.exists():
                 downloaded = json.loads(run("go", "mod", "download", "-json", module))["Dir"]
@@ -72,9 +75,19 @@ def conda(directory: Path, *packages: str) -> Path:
     stamp, requirements = directory / STAMP, "\n".join(packages)
     with install_lock():
         if not stamp.exists() or stamp.read_text() != requirements:
+            assert shutil.which("micromamba"), f"Install micromamba, which provides {packages}."
             run("micromamba", "create", "-y", "-q", "-p", directory, "-c", "conda-forge", *packages)
             stamp.write_text(requirements)
     return directory
+
+
+def program(name: str, package: str) -> Path:
+    """Return a program's path. If it is missing, add its conda-forge package to the `PATH`."""
+    if path := shutil.which(name):
+        return Path(path)
+    directory = conda(PROGRAMS / package, package) / "bin"
+    os.environ["PATH"] += f":{directory}"
+    return directory / name
 
 
 def environment(directory: Path, *packages: str) -> Path:

@@ -1,0 +1,147 @@
+"""The table that assigns each file with tests marked `long` to one suite, `make long-NAME`.
+
+The Makefile runs this module without the virtual environment, to list the suites.
+"""
+
+from __future__ import annotations
+
+from fnmatch import fnmatch
+from pathlib import Path
+from typing import NamedTuple
+
+# Every cloud runs these packages, so they are inputs of every suite.
+COMMON = """core/ cli/ apid/ authd/ noded/ ring/ objectd/ store/ proxy/
+    pyproject.toml requirements.txt requirements-dev.txt"""
+COMPUTE = "volume/ blockd/ imaged/ networkd/ computed/"
+SERVICES = f"""{COMPUTE} balancerd/ secretd/ ec2d/ guestd/ databased/ sparkd/ metald/ stackd/
+    meterd/ queued/"""
+GUIDES = "docs/guides/ docs/examples/ docs/operations/"
+FIGURES = "docs/reference/conformance"
+
+
+class Suite(NamedTuple):
+    """A group of test files.
+
+    Attributes:
+        summary: The promise that the suite checks.
+        patterns: Whitespace-separated shell patterns of files below `tests/`.
+        inputs: Prefixes of the paths that the suite checks, in addition to `COMMON`.
+        exclusive: Whether the tests measure speed, so that no other file may run beside them.
+    """
+
+    summary: str
+    patterns: str
+    inputs: str
+    exclusive: bool = False
+
+
+SUITES = {
+    "lifecycle": Suite(
+        "Data survives HTTPS, an upgrade, growth, a failover and a restore",
+        "lifecycle/*",
+        f"{SERVICES} dashboard/ deploy/ sim/",
+    ),
+    "openstack-api": Suite(
+        "The core OpenStack APIs pass Tempest",
+        "api/test_tempest*",
+        f"{COMPUTE} {FIGURES}",
+    ),
+    "clients": Suite(
+        "S3, Swift and OpenStack clients work, and so do the guides' commands",
+        "api/*",
+        f"{SERVICES} {GUIDES} README.md",
+    ),
+    "queues": Suite(
+        "SQS, SNS and Zaqar work with real clients and lose no message",
+        "api/test_sns* api/test_sqs* api/test_zaqar* system/test_queue_*",
+        f"queued/ sim/ {FIGURES}",
+    ),
+    "orchestration": Suite(
+        "Stacks, metrics, alarms and autoscaling pass their upstream tests",
+        """api/test_heat* api/test_orchestration* api/test_stack_* api/test_aodh* api/test_metric*
+        api/test_scaling*""",
+        f"{SERVICES} {GUIDES} {FIGURES}",
+    ),
+    "servers": Suite(
+        "Real guests boot, migrate, stay contained and serve behind load balancers",
+        """api/test_tempest_scenario* api/test_ec2* api/test_octavia* */test_load_balancer*
+        contract/test_migrator* security/test_guest_* system/test_cloud_image*
+        system/test_evacuation* system/test_growth* system/test_hosts* system/test_instance_profile*
+        system/test_live_migration* system/test_metering* system/test_power_cut*
+        system/test_servers*""",
+        f"{SERVICES} sim/ {GUIDES} {FIGURES}",
+    ),
+    "databases": Suite(
+        "Managed PostgreSQL, MariaDB and Spark work with the real engines",
+        """api/test_trove* api/test_database_* system/test_database_* system/test_engine_*
+        system/test_managed_guest* system/test_spark* unit/databased/* unit/sparkd/*""",
+        f"{COMPUTE} guestd/ databased/ sparkd/ meterd/ sim/ {GUIDES} {FIGURES}",
+    ),
+    "bare-metal": Suite(
+        "Emulated machines are deployed and cleaned, also after faults",
+        "api/test_ironic* */test_baremetal_* system/test_deploy_ramdisk* unit/metald/*",
+        f"{COMPUTE} metald/ sim/ {GUIDES} {FIGURES}",
+    ),
+    "console": Suite(
+        "The console's pages and forms work in real browsers",
+        "dashboard/*",
+        f"{SERVICES} dashboard/ {GUIDES}",
+    ),
+    "consistency": Suite(
+        "Invariants hold in simulations and models, with a crash at any step",
+        "sim/* model/* property/* unit/* security/test_grants*",
+        f"{SERVICES} sim/",
+    ),
+    "durability": Suite(
+        "Acknowledged writes survive killed processes, failed disks and ring changes",
+        "system/* operations/test_database_*",
+        f"{SERVICES} sim/",
+    ),
+    "high-availability": Suite(
+        "Three nodes keep serving when any one is killed, frozen or cut off",
+        "ha/* system/test_node_differences* system/test_shared_settings*",
+        f"{SERVICES} dashboard/ sim/ {GUIDES}",
+    ),
+    "operations": Suite(
+        "Backups, rollbacks, packages, logs and monitoring work as documented",
+        "operations/* system/test_example_service* system/test_optional_services* tidy/*",
+        f"{SERVICES} dashboard/ deploy/ examples/ sim/ .github/ {GUIDES}",
+    ),
+    "fuzz": Suite(
+        "Hostile or damaged bytes crash no parser",
+        "fuzz/*",
+        "volume/ blockd/ imaged/ queued/",
+    ),
+    "performance": Suite(
+        "One project cannot stall another, and the benchmarks run",
+        "security/test_largest_requests* system/test_queue_performance* unit/bench/*",
+        f"{SERVICES} bench/",
+        exclusive=True,
+    ),
+}
+
+
+def suite_of(path: str) -> str | None:
+    """Return the suite with the longest pattern that matches a path such as `tests/api/x.py`."""
+    matches = [
+        (len(pattern), name)
+        for name, suite in SUITES.items()
+        for pattern in suite.patterns.split()
+        if fnmatch(path, f"tests/{pattern}")
+    ]
+    return max(matches)[1] if matches else None
+
+
+def files_of(root: Path, name: str) -> list[str]:
+    """Return a suite's files that have long tests, relative to the repository `root`."""
+    paths = sorted(str(path.relative_to(root)) for path in root.glob("tests/**/test_*.py"))
+    return [
+        path
+        for path in paths
+        if suite_of(path) == name and "mark.long" in (root / path).read_text()
+    ]
+
+
+if __name__ == "__main__":
+    for suite_name, definition in SUITES.items():
+        print(f"  make long-{suite_name:<18} {definition.summary}")
