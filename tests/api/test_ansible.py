@@ -5,20 +5,17 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
+from tests.api.client_programs import ANSIBLE_OPENSTACK_PACKAGES, ANSIBLE_OPENSTACK_VENV, ROOT
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud
 from tests.support.two_node_lab import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-ROOT = Path(__file__).parents[2]
-VENV = ROOT / ".venv" / "ansible"
-PACKAGES = ("ansible==11.13.0", "openstacksdk==4.5.0")
 
 
 @pytest.fixture
@@ -35,7 +32,7 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 def test_playbook_creates_and_removes_environment(cloud: RunningCloud) -> None:
     """The playbook from docs/guides/clients.md runs unmodified and leaves no resources."""
-    commands = tool_install.environment(VENV, *PACKAGES)
+    commands = tool_install.environment(ANSIBLE_OPENSTACK_VENV, *ANSIBLE_OPENSTACK_PACKAGES)
     directory = cloud.data.parent
     shutil.copy(ROOT / "docs" / "examples" / "environment.yml", directory)
     (directory / "clouds.yaml").write_text(cloud.command("env", "--format", "clouds.yaml"))

@@ -11,16 +11,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import figures, tempest_run, tool_install
+from tests.api.aodh_tools import tools
+from tests.support import figures, tempest_run
 from tests.support.served_harness import ServedHarness
 from tests.support.telemetry_harness import TelemetryHarness
 
+__all__ = ["tools"]
+
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-VENV = Path(__file__).parents[2] / ".venv" / "aodh"
-PACKAGES = (
-    *("tempest==47.0.0", "telemetry-tempest-plugin==2.11.0", "heat-tempest-plugin==3.0.0"),
-    "aodhclient==3.12.0",
-)
 SUITE = "telemetry_tempest_plugin.aodh"
 
 
@@ -31,12 +29,6 @@ def served(tmp_path: Path) -> Iterator[ServedHarness]:
     site = ServedHarness(TelemetryHarness(tmp_path / "site"), alarming="/alarming")
     yield site
     site.close()
-
-
-@pytest.fixture(scope="module")
-def tools() -> Path:
-    """The directory with the suite's and the client's executables."""
-    return tool_install.environment(VENV, *PACKAGES)
 
 
 def test_aodh_live_suite_passes(served: ServedHarness, tools: Path, tmp_path: Path) -> None:

@@ -13,12 +13,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import openstack
 import pytest
 from keystoneauth1.exceptions import ClientException
 from openstack.connection import Connection
 from openstack.exceptions import HttpException, SDKException
 
+from tests.api.sdk_clients import connect_as_admin
 from tests.support import load_clock, tool_install
 from tests.support.running_cloud import RunningCloud, kill
 
@@ -38,24 +38,6 @@ def blocks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     running.up()
     yield running
     running.end()
-
-
-def connect_as_admin(cloud: RunningCloud) -> Connection:
-    """Return an SDK connection as the administrator."""
-    env = cloud.env
-    return openstack.connect(
-        auth_url=env["OS_AUTH_URL"],
-        username=env["OS_USERNAME"],
-        password=env["OS_PASSWORD"],
-        project_name=env["OS_PROJECT_NAME"],
-        user_domain_id="default",
-        project_domain_id="default",
-        region_name=env["OS_REGION_NAME"],
-        block_storage_api_version="3",
-        block_storage_default_microversion="3.70",
-        load_yaml_config=False,
-        load_envvars=False,
-    )
 
 
 @pytest.fixture

@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urljoin
 
-import boto3
 import pytest
 import requests
 from botocore.exceptions import BotoCoreError, ClientError
 
-from tests.api.test_bucket_programs import PROGRAMS, TOOLS_DIR
+from tests.api.client_programs import PROGRAMS, TOOLS_DIR
+from tests.api.sdk_clients import client
 from tests.support import tool_install
 from tests.support.load_clock import now_s
 from tests.support.running_cloud import Killer, RunningCloud, kill
@@ -27,17 +27,6 @@ from tests.system.swift import Swift
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 KILLS = 30
-
-
-def client(cloud: RunningCloud, service: str) -> Any:
-    env = cloud.env
-    return boto3.client(
-        service,
-        endpoint_url=env["AWS_ENDPOINT_URL"],
-        region_name=env["AWS_REGION"],
-        aws_access_key_id=env["AWS_ACCESS_KEY_ID"],
-        aws_secret_access_key=env["AWS_SECRET_ACCESS_KEY"],
-    )
 
 
 def drain(sqs: Any, url: str, wait_s: int = 2) -> Iterator[dict[str, Any]]:

@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 import subprocess
-import tempfile
 import urllib.request
 from pathlib import Path
 
@@ -14,12 +13,11 @@ import boto3
 import pytest
 from boto3.s3.transfer import TransferConfig
 
+from tests.api.client_programs import PROGRAMS, TOOLS_DIR
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, differences
 from tests.system.swift import Swift
 
-PROGRAMS = Path(__file__).parent / "programs"
-TOOLS_DIR = Path(tempfile.gettempdir()) / "ringstack-bucket-programs"
 MC = "github.com/minio/mc@v0.0.0-20250313080218-cf909e1063a9"
 GO_RELEASE = "go1.21.13"  # The last Go release that these two programs run with.
 TERRAFORM = "github.com/hashicorp/terraform@v0.11.15"

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.api.test_tempest_compute import create_resource, memory_hosts
+from tests.api.compute_hosts import create_resource, memory_hosts
 from tests.support.running_cloud import RunningCloud
 
 SDK_SCRIPT = """

@@ -13,16 +13,19 @@ import pytest
 
 from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
-from tests.api import test_ansible
-from tests.api.test_bucket_events import client
-from tests.api.test_bucket_programs import PROGRAMS, TOOLS_DIR
+from tests.api.client_programs import (
+    ANSIBLE_OPENSTACK_VENV,
+    PROGRAMS,
+    TOOLS_DIR,
+)
+from tests.api.sdk_clients import client
 from tests.support import tool_install
 from tests.support.doc_page import run_page
 from tests.support.running_cloud import RunningCloud
-from tests.system.test_servers import GUEST_TIMEOUT_S, host_is_up, wait_until
+from tests.system.guests import GUEST_TIMEOUT_S, host_is_up, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-ANSIBLE_VENV = test_ansible.VENV.with_name("ansible-aws")
+ANSIBLE_VENV = ANSIBLE_OPENSTACK_VENV.with_name("ansible-aws")
 ANSIBLE_PACKAGES = ("ansible==11.13.0", "boto3==1.44.5")
 LISTINGS = (
     *("server", "volume", "volume snapshot", "image", "keypair", "network", "subnet", "router"),

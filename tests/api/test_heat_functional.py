@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.api.test_orchestration import tools
+from tests.api.orchestration_cloud import tools
 from tests.support import figures, tempest_run
 from tests.support.running_cloud import RunningCloud
 

@@ -6,41 +6,18 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from tests.support import figures, tool_install
+from tests.api.orchestration_cloud import TEMPLATE, cloud, tools
+from tests.support import figures
 from tests.support.running_cloud import RunningCloud
 
+__all__ = ["cloud", "tools"]
+
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-VENV = Path(__file__).parents[2] / ".venv" / "heat"
-PACKAGES = ("heat-tempest-plugin==3.0.0", "gabbi==4.2.3", "python-heatclient==5.3.0")
-TEMPLATE = """heat_template_version: 2018-08-31
-parameters: {size: {type: number, default: 1}}
-resources:
-  network: {type: OS::Neutron::Net}
-  disk: {type: OS::Cinder::Volume, properties: {size: {yaql: {expression: $.data, \
-data: {get_param: size}}}}}
-outputs:
-  disk: {value: {get_resource: disk}}
-"""
-
-
-@pytest.fixture(scope="module")
-def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    running = RunningCloud(tmp_path_factory.mktemp("stacks") / "data")
-    running.up("--without", "compute")
-    yield running
-    running.end()
-
-
-@pytest.fixture(scope="module")
-def tools() -> Path:
-    """The executable directory of the environment with Heat's client and tests."""
-    return tool_install.environment(VENV, *PACKAGES, "python-openstackclient")
 
 
 def test_heat_api_suite_passes(cloud: RunningCloud, tools: Path) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -12,17 +11,20 @@ import boto3
 import pytest
 from botocore.exceptions import ClientError, WaiterError
 
-from tests.api import test_ansible
-from tests.api.test_block_openstack import connect_as_admin
-from tests.api.test_orchestration import TEMPLATE, cloud, tools
+from tests.api.client_programs import (
+    ANSIBLE_OPENSTACK_PACKAGES,
+    ANSIBLE_OPENSTACK_VENV,
+    PROGRAMS,
+    PROVIDER,
+    PROVIDER_DIR,
+)
+from tests.api.orchestration_cloud import TEMPLATE, cloud, tools
+from tests.api.sdk_clients import connect_as_admin
 from tests.support import figures, tool_install
 from tests.support.running_cloud import RunningCloud
 
 __all__ = ["cloud", "tools"]
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-PROGRAMS = Path(__file__).parent / "programs"
-TOOLS_DIR = Path(tempfile.gettempdir()) / "ringstack-stack-programs"
-PROVIDER = "github.com/terraform-provider-openstack/terraform-provider-openstack/v3@v3.4.0"
 WAITER_CONFIG = {"Delay": 1, "MaxAttempts": 120}
 
 
@@ -40,7 +42,7 @@ def test_heatclient_functional_tests_pass(cloud: RunningCloud, tools: Path) -> N
 
 def test_terraform_stack_has_no_drift(cloud: RunningCloud, tmp_path: Path) -> None:
     """A second plan is empty, a change applies, import works and destroy leaves nothing."""
-    (tmp_path / "terraform-provider-openstack").symlink_to(tool_install.go(TOOLS_DIR, PROVIDER))
+    (tmp_path / "terraform-provider-openstack").symlink_to(tool_install.go(PROVIDER_DIR, PROVIDER))
     override = f'"terraform-provider-openstack/openstack" = "{tmp_path}"'
     (tmp_path / "rc").write_text(
         f"provider_installation {{\ndev_overrides {{\n{override}\n}}\n}}\n"
@@ -73,7 +75,7 @@ def test_terraform_stack_has_no_drift(cloud: RunningCloud, tmp_path: Path) -> No
 
 def test_ansible_creates_updates_and_deletes_stack(cloud: RunningCloud, tmp_path: Path) -> None:
     """The assertions are in the playbook."""
-    commands = tool_install.environment(test_ansible.VENV, *test_ansible.PACKAGES)
+    commands = tool_install.environment(ANSIBLE_OPENSTACK_VENV, *ANSIBLE_OPENSTACK_PACKAGES)
     (tmp_path / "stack.yaml").write_text(TEMPLATE)
     shutil.copy(PROGRAMS / "stack.yml", tmp_path)
     local_args = (

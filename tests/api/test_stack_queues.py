@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import boto3
 import pytest
 from botocore.exceptions import ClientError
 from keystoneauth1.identity import v3
 from keystoneauth1.session import Session
 
 from authd.stack_users import companion_project_id
+from tests.api.sdk_clients import aws_client
 from tests.support import load_clock
 from tests.support.orchestration_harness import resource, template_of
 from tests.support.running_cloud import RunningCloud
@@ -30,17 +30,6 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     running.up("--devices", "1")
     yield running
     running.end()
-
-
-def aws_client(cloud: RunningCloud, service: str) -> Any:
-    env = cloud.env
-    return boto3.client(
-        service,
-        endpoint_url=env.get(f"AWS_ENDPOINT_URL_{service.upper()}", env["AWS_ENDPOINT_URL"]),
-        aws_access_key_id=env["AWS_ACCESS_KEY_ID"],
-        aws_secret_access_key=env["AWS_SECRET_ACCESS_KEY"],
-        region_name=env["AWS_DEFAULT_REGION"],
-    )
 
 
 def next_event(sqs: Any, url: str) -> tuple[str, str]:

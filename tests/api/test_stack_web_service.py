@@ -17,13 +17,13 @@ from botocore.exceptions import ClientError
 from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
 from stackd.resources import amazon_balancer
-from tests.api.test_stack_queues import aws_client
+from tests.api.sdk_clients import aws_client
 from tests.support import tool_install
 from tests.support.iam_harness import document_of
 from tests.support.running_cloud import RunningCloud
 from tests.support.tls_certificates import self_signed
-from tests.system.test_servers import GUEST_TIMEOUT_S, host_is_up, wait_until
-from tests.system.test_volume_device import credentials
+from tests.system.cloud_files import credentials
+from tests.system.guests import GUEST_TIMEOUT_S, host_is_up, wait_until
 
 pytestmark = [
     pytest.mark.slow,

@@ -6,16 +6,13 @@ The results are in docs/reference/conformance-compute.md.
 
 from __future__ import annotations
 
-import contextlib
 import os
-import subprocess
-import sys
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.api.compute_hosts import create_resource, memory_hosts
 from tests.support import figures, tempest_run
 from tests.support.running_cloud import RunningCloud
 
@@ -26,24 +23,6 @@ KNOWN_FAILURES = {  # See docs/reference/conformance-compute.md for the reasons.
 }
 
 
-@contextlib.contextmanager
-def memory_hosts(cloud: RunningCloud, count: int) -> Iterator[None]:
-    """Run `count` fake compute hosts that keep their guests only in memory."""
-    command = [sys.executable, "-m", "computed.fakehost", "--data", str(cloud.data)]
-    running = subprocess.Popen([*command, "--count", str(count)], stdout=subprocess.DEVNULL)
-    try:
-        pause = threading.Event()
-        for _ in range(100):
-            listing = cloud.run("openstack", "hypervisor", "list", "-f", "value").stdout
-            if len(listing.splitlines()) == count:
-                break
-            pause.wait(0.2)
-        yield
-    finally:
-        running.terminate()
-        running.wait(20)
-
-
 @pytest.fixture(scope="module")
 def compute_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     """A dedicated cloud, because the tests change the default quotas."""
@@ -52,11 +31,6 @@ def compute_cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningC
     with memory_hosts(running, 2):
         yield running
     running.end()
-
-
-def create_resource(cloud: RunningCloud, *arguments: str | Path) -> str:
-    """Run an `openstack` create command and return the new resource's ID."""
-    return cloud.run("openstack", *arguments, "-f", "value", "-c", "id").stdout.strip()
 
 
 def create_image(cloud: RunningCloud, name: str) -> str:

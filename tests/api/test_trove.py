@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from tests.api.test_stack_programs import PROGRAMS, PROVIDER, TOOLS_DIR
+from tests.api.client_programs import PROGRAMS, PROVIDER, PROVIDER_DIR
 from tests.support import figures, tempest_run, tool_install
 from tests.support.engine_cloud import EngineCloud, engine_cloud, until
 
@@ -164,7 +164,7 @@ def test_tempest_plugin_passes(
 
 def test_terraform_resources_have_no_drift(cloud: EngineCloud, tmp_path: Path) -> None:
     """The users can log in, a second plan is empty, import works and destroy leaves nothing."""
-    (tmp_path / "terraform-provider-openstack").symlink_to(tool_install.go(TOOLS_DIR, PROVIDER))
+    (tmp_path / "terraform-provider-openstack").symlink_to(tool_install.go(PROVIDER_DIR, PROVIDER))
     override = f'"terraform-provider-openstack/openstack" = "{tmp_path}"'
     (tmp_path / "rc").write_text(
         f"provider_installation {{\ndev_overrides {{\n{override}\n}}\n}}\n"

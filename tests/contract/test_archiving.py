@@ -20,7 +20,7 @@ from proxy.encryption.store import EncryptedStore
 from proxy.encryption.view import SseParameters
 from store.contract import Store
 from store.record import Draft, ListQuery, ObjectName, ObjectRecord
-from tests.contract.test_store import A, C, OnStore, expect_error, object_name, on_store, put, read
+from tests.contract.stores import A, C, OnStore, expect_error, object_name, on_store, put, read
 
 __all__ = ["on_store"]
 # Encryption is layered above archiving here, as in a proxy.

@@ -24,7 +24,7 @@ from computed.migration_protocol import COPYING
 from core.errors import RingstackError
 from core.real import RealEnv
 from core.rpc.mtls import Trust
-from tests.contract.test_hypervisor import (
+from tests.contract.hypervisors import (
     CAPACITY,
     LIBVIRTD,
     PORT,

@@ -23,7 +23,7 @@ from store.object_lock import (
     retention,
 )
 from store.record import Draft, ListQuery, ObjectRecord, StoredObject
-from tests.contract.test_store import (
+from tests.contract.stores import (
     A,
     C,
     OnStore,

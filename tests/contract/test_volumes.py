@@ -12,6 +12,7 @@ import pytest
 
 from core.errors import Conflict, NotFound, Refused
 from core.real import RealEnv
+from tests.contract.volume_tuning import SMALL_TUNING
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES, LocalCluster
 from volume.contract import BLOCK_BYTES, SIZE_MAX, Disk, Extent, Fenced, Overtaken, Volumes
@@ -19,32 +20,12 @@ from volume.disk import LogDisk
 from volume.keys import MemoryKeys
 from volume.manager import volumes_on
 from volume.memory import MemoryVolumes
-from volume.tuning import DEFAULT_TUNING, Tuning
+from volume.tuning import DEFAULT_TUNING
 
 Work = Callable[[Volumes], Awaitable[Any]]
 OnVolumes = Callable[[Work], Any]
 B = BLOCK_BYTES
 MIB = 1 << 20
-
-
-SMALL_TUNING = Tuning(
-    batch_blocks=16,
-    leaf_blocks=64,
-    idle_s=0.01,
-    checkpoint_entries=6,
-    checkpoint_blocks=40,
-    delta_runs=40,
-    delta_bytes=200,
-    collect_min_blocks=16,
-    small_blocks=2,
-    small_count=12,
-    small_quiet=6,
-    small_dead=4,
-    check_every=1,
-    replay_ahead=4,
-    cache_bytes=256 * 1024,
-    pieces_max=8,
-)
 
 
 def create_volumes(kind: str) -> Volumes:

@@ -11,8 +11,8 @@ from typing import Any
 
 import boto3
 
+from tests.dashboard.api_setup import api_request
 from tests.dashboard.console_client import ConsoleClient
-from tests.dashboard.test_foreign_content import api_request
 from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud
 

@@ -10,7 +10,7 @@ from dashboard.pages.compute.stack_creation import EXAMPLE_TEXTS
 from tests.dashboard.bare_metal_resources import enroll_node
 from tests.dashboard.cloud_resources import CloudResources
 from tests.dashboard.data_resources import create_in_cloud
-from tests.dashboard.test_compute_pages import wait_for_text
+from tests.dashboard.page_checks import wait_for_text
 from tests.support.running_cloud import RunningCloud
 from tests.support.tls_certificates import self_signed
 

@@ -9,7 +9,7 @@ import pytest
 
 from authd.identity_api import IamActions
 from dashboard.pages.identity import new_key
-from tests.dashboard.test_identity_pages import login_details
+from tests.dashboard.api_setup import login_details
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.iam_harness import document_of
 

@@ -16,8 +16,8 @@ from meterd.alarms.evaluator import Evaluator
 from meterd.collection.pollsters import Pollsters
 from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
 from meterd.service import Service
+from tests.dashboard.api_setup import create_server, store_measures
 from tests.dashboard.console_client import LoadedPage
-from tests.dashboard.test_telemetry import create_server, store_measures
 from tests.support.alarm_definitions import METRIC, threshold
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 

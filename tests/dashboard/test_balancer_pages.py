@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.dashboard.balancer_resources import apply_changes, change, upload_certificate
-from tests.dashboard.test_missing_services import MENU_XPATH, disable_services
+from tests.dashboard.page_checks import MENU_XPATH, disable_services
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 LBAAS, NETWORK = "/load-balancer/v2/lbaas", "/network/v2.0"

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests.dashboard import browser
+from tests.dashboard.browser_setup import VIEWPORTS, create_bucket
 from tests.dashboard.cloud_resources import CloudResources, create_empty_objects
 from tests.support.running_cloud import RunningCloud
 
@@ -34,15 +35,6 @@ PAGE_PATHS = (
     *("people", "users", "projects", "providers", "limits", "account"),
 )
 BUCKET_TABS = ("folder", "versions", "access", "lifecycle", "protection", "website")
-VIEWPORTS = [(320, "light"), (320, "dark"), (1024, "dark"), (1600, "light")]
-
-
-def create_bucket(page: Any, name: str) -> None:
-    """Create a bucket through the form."""
-    page.get_by_role("link", name="Buckets").first.click()
-    page.get_by_label("Bucket name").fill(name)
-    page.get_by_role("button", name="Create bucket").click()
-    page.wait_for_url(f"**/bucket/{name}")
 
 
 def test_files_upload_and_download(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:

@@ -11,8 +11,8 @@ import pytest
 from dashboard.pages.storage.lifecycle import describe_rule
 from dashboard.pages.storage.s3_client import element
 from dashboard.request_context import encode_form_name
+from tests.dashboard.api_setup import add_user
 from tests.dashboard.console_client import LoadedPage
-from tests.dashboard.test_identity_pages import add_user
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 BUCKET_TABS = ("versions", "access", "lifecycle", "protection", "website")

@@ -2,31 +2,16 @@
 
 from __future__ import annotations
 
-import time
-from base64 import b64encode
-from collections.abc import Callable
-
 import pytest
 
 from dashboard.pages.compute.server_consoles import CONTROL_SEQUENCES
 from dashboard.pages.compute.server_detail import disks_of
 from dashboard.pages.compute.servers import addresses_of, state_of
 from dashboard.pages.network.networks import free_cidr
+from tests.dashboard.api_setup import PUBLIC_KEY
 from tests.dashboard.console_client import ConsoleClient, LoadedPage
-from tests.support import load_clock
+from tests.dashboard.page_checks import wait_for_text
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
-
-TIMEOUT_S = 120.0
-PUBLIC_KEY = "ssh-ed25519 " + b64encode(b"\0\0\0\x0bssh-ed25519\0\0\0 " + bytes(range(32))).decode()
-
-
-def wait_for_text(fetch: Callable[[], LoadedPage], text: str) -> LoadedPage:
-    """Fetch a page repeatedly until it contains `text`, and return it."""
-    deadline = load_clock.now_s() + TIMEOUT_S
-    while text not in (page := fetch()).main:
-        assert load_clock.now_s() < deadline, page.main
-        time.sleep(0.1)
-    return page
 
 
 @pytest.mark.slow

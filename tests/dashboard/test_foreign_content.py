@@ -6,7 +6,7 @@ import asyncio
 import json
 import re
 from collections import Counter
-from typing import Any, cast
+from typing import cast
 from urllib.request import Request as Asked
 from urllib.request import urlopen
 
@@ -20,25 +20,11 @@ from dashboard.pages.storage.bucket_paths import breadcrumbs
 from dashboard.render import TEMPLATES
 from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.session import Session
+from tests.dashboard.api_setup import api_request
 from tests.dashboard.console_client import ConsoleClient
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.running_cloud import RunningCloud
 from tests.support.virtual_time import World, run
-
-
-def api_request(
-    client: ConsoleClient, method: str, path: str, body: Any = b"", **extra_headers: str
-) -> Any:
-    """Send an API request with a console session's token and return the JSON body."""
-    content_type = "application/octet-stream" if isinstance(body, bytes) else "application/json"
-    data = body if isinstance(body, bytes) else json.dumps(body).encode()
-    headers = {
-        "X-Auth-Token": client.cookie() or "",
-        "Content-Type": content_type,
-        **extra_headers,
-    }
-    with urlopen(Asked(client.site + path, data, headers, method=method), timeout=60) as response:
-        return json.loads(response.read() or b"null")
 
 
 def test_admin_is_not_defaulted_to_other_tenants_resources(own_site: ConsoleHarness) -> None:

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from tests.dashboard import browser
+from tests.dashboard.browser_setup import VIEWPORTS
 from tests.dashboard.console_client import ConsoleClient
-from tests.dashboard.test_browser import VIEWPORTS
-from tests.dashboard.test_compute_pages import wait_for_text
+from tests.dashboard.page_checks import wait_for_text
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

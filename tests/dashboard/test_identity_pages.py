@@ -17,7 +17,7 @@ from authd.identity import users
 from dashboard.pages.identity.project_members import grants_of, roles_of
 from dashboard.pages.identity.projects import RESOURCES, Limit, heading
 from store.record import Draft, ObjectName
-from tests.dashboard.console_client import LoadedPage
+from tests.dashboard.api_setup import add_user, login_details
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 API_CALLS_MAX = 6
@@ -33,19 +33,6 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
 @pytest.fixture(scope="module")
 def admin(site: ConsoleHarness) -> ConsoleUser:
     return ConsoleUser(site)
-
-
-def login_details(page: LoadedPage) -> dict[str, str]:
-    """Return the login details that a page shows for a new user."""
-    [text] = page.values("//section[@role='status']//pre/text()")
-    return dict(line.split(": ", 1) for line in text.splitlines()[1:])
-
-
-def add_user(
-    admin: ConsoleUser, name: str, role: str = "member", path: str = "/console/people"
-) -> str:
-    """Add a user through the form and return the generated password."""
-    return login_details(admin.post(path, name=name, role=role))["Password"]
 
 
 def test_user_is_added_with_one_form(site: ConsoleHarness, admin: ConsoleUser) -> None:

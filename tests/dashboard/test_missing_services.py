@@ -10,28 +10,14 @@ import pytest
 from dashboard.routes import PAGES
 from dashboard.services import REQUIRED_SERVICES, missing_for_page
 from tests.dashboard.console_client import ConsoleClient
-from tests.dashboard.test_compute_pages import wait_for_text
+from tests.dashboard.page_checks import MENU_XPATH, disable_services, get_service_ids, wait_for_text
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
-MENU_XPATH = "//nav[@id='places']//li/a/text()"
 IDENTITY_PAGES = (
     *("overview", "keys", "credentials", "people", "limits", "account"),
     *("user", "group", "provider", "mapping", "project"),
     *("search", "docs"),
 )
-
-
-def get_service_ids(site: ConsoleHarness, admin: ConsoleUser, *kinds: str) -> list[str]:
-    services = site.call_api(admin, "GET", "/identity/v3/services").body["services"]
-    return [service["id"] for service in services if service["type"] in kinds]
-
-
-def disable_services(site: ConsoleHarness, admin: ConsoleUser, *kinds: str) -> None:
-    for service_id in get_service_ids(site, admin, *kinds):
-        body = {"service": {"enabled": False}}
-        assert (
-            site.call_api(admin, "PATCH", f"/identity/v3/services/{service_id}", body).status == 200
-        )
 
 
 def test_each_page_declares_its_required_services() -> None:

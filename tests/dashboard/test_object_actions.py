@@ -25,8 +25,8 @@ from dashboard.pages.storage.object_rename import find_obstacle
 from dashboard.pages.storage.s3_client import Bucket, get_or_create_account
 from dashboard.pages.storage.zip_names import entry_names
 from dashboard.request_context import PageRequest, encode_form_name
+from tests.dashboard.api_setup import add_user
 from tests.dashboard.console_client import LoadedPage
-from tests.dashboard.test_identity_pages import add_user
 from tests.support.console_harness import ADDRESS, TOKEN_COOKIE, ConsoleHarness, ConsoleUser
 
 HOSTILE_NAME = "a+b %41?'<img src=x>é\n.txt"

@@ -16,8 +16,8 @@ import pytest
 from dashboard.app import csp_source
 from dashboard.cookies import cookie_name_for
 from tests.dashboard import browser
+from tests.dashboard.browser_setup import create_bucket
 from tests.dashboard.console_client import ConsoleClient
-from tests.dashboard.test_browser import create_bucket
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.slow

@@ -12,8 +12,8 @@ from blockd.db import volumes
 from dashboard.pages.listings import Resource
 from dashboard.pages.messaging.client import call_sns
 from dashboard.pages.resource_types import SOURCES, SOURCES_BY_SERVICE
+from tests.dashboard.api_setup import api_context
 from tests.dashboard.console_client import ConsoleClient
-from tests.dashboard.test_queue_pages import api_context
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 # The APIs that need no resource type in the console, each with the reason.

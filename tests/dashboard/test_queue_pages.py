@@ -8,12 +8,10 @@ from typing import Any
 
 import pytest
 
-from core.http.message import Request
 from dashboard.pages.messaging import client
-from dashboard.request_context import PageRequest
-from dashboard.session import Session
 from meterd.collection.pollsters import Pollsters
 from meterd.service import Service as Telemetry
+from tests.dashboard.api_setup import api_context
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 BODIES = "//ol[@class='messages']//pre/text()"
@@ -41,12 +39,6 @@ def member(site: ConsoleHarness) -> ConsoleUser:
 
 def poll(site: ConsoleHarness) -> None:
     site.run(Pollsters(site.context.require(Telemetry)).poll())
-
-
-def api_context(site: ConsoleHarness, user: ConsoleUser) -> PageRequest:
-    context = PageRequest(site.site, Request("GET", "/", "", {b"host": b"cloud.test"}), {})
-    context.set_session(Session(user.token, "", "", "", ""))
-    return context
 
 
 def receive(site: ConsoleHarness, user: ConsoleUser, name: str, **options: Any) -> list[Any]:

@@ -14,10 +14,10 @@ from core.http.message import Request, Response
 from dashboard import guide_links, markdown
 from dashboard.app import Console
 from dashboard.pages import search
-from dashboard.pages.documentation import load_document, published_files
 from dashboard.pages.resource_types import SOURCES, Result
 from dashboard.routes import PAGES, find_route
 from tests.dashboard.console_client import LoadedPage
+from tests.dashboard.page_checks import assert_resolves
 from tests.support.console_harness import SECRETS, ConsoleHarness, ConsoleUser, check_page
 
 GROUPS = "//main//section//h2/text()"
@@ -139,12 +139,6 @@ def test_failed_service_is_reported(
     page = search_for(admin, "shop")
     assert page.values(GROUPS) == ["Buckets", "Users", "Projects"]
     assert "Routers could not be searched. The network service returned 503: Down for" in page.main
-
-
-def assert_resolves(link: str) -> None:
-    name, _, anchor = link.partition("#")
-    assert name in published_files(), link
-    assert not anchor or f' id="{anchor}"' in load_document(published_files()[name]).html, link
 
 
 def test_every_page_links_to_an_existing_section(admin: ConsoleUser) -> None:

@@ -21,8 +21,8 @@ from dashboard.pages.compute.server_request import (
     server_spec,
     unused_key_name,
 )
+from tests.dashboard.api_setup import PUBLIC_KEY
 from tests.dashboard.console_client import LoadedPage
-from tests.dashboard.test_compute_pages import PUBLIC_KEY
 from tests.support.compute_harness import LocalApi
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 

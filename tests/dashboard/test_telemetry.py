@@ -6,7 +6,6 @@ import contextlib
 import re
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -17,9 +16,8 @@ from core.auth.service_token import SERVICE
 from core.http.client import Reply
 from core.telemetry.traffic import Report
 from meterd.collection.requests import RequestCounter
+from tests.dashboard.api_setup import COMPUTE, VOLUME, create_server, store_measures
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
-
-COMPUTE, VOLUME, METRIC = "/compute/v2.1", "/volume/v3/{}", "/metric/v1"
 
 
 @pytest.fixture
@@ -27,56 +25,6 @@ def site(tmp_path: Path) -> Iterator[ConsoleHarness]:
     harness = ConsoleHarness(tmp_path)
     yield harness
     harness.close()
-
-
-def create_server(site: ConsoleHarness, user: ConsoleUser) -> str:
-    """Create a server and return its ID. It finds no host, but still has a page."""
-    project = site.call_api(user, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
-    prefix = VOLUME.format(project)
-    disk = site.call_api(user, "POST", f"{prefix}/volumes", {"volume": {"size": 1}}).body["volume"]
-    user.until("/console/volumes", "available")
-    boot = {"uuid": disk["id"], "source_type": "volume", "destination_type": "volume"}
-    flavor_fields = {"name": "small", "vcpus": 1, "ram": 64, "disk": 0}
-    flavor = site.call_api(
-        ConsoleUser(site), "POST", f"{COMPUTE}/flavors", {"flavor": flavor_fields}
-    ).body["flavor"]["id"]
-    attributes: dict[str, Any] = {"name": "web", "flavorRef": flavor, "networks": []}
-    attributes["block_device_mapping_v2"] = [{**boot, "boot_index": 0}]
-    site.call_api(
-        user,
-        "POST",
-        f"{prefix}/volumes/{disk['id']}/action",
-        {"os-set_bootable": {"bootable": True}},
-    )
-    reply = site.call_api(user, "POST", f"{COMPUTE}/servers", {"server": attributes})
-    assert reply.status == 202, reply
-    return str(reply.body["server"]["id"])
-
-
-def store_measures(site: ConsoleHarness, server: str, meter: str, *values: float) -> None:
-    """Store `values` as if the host had reported them once a minute until now."""
-    admin = ConsoleUser(site)
-    project = site.call_api(ConsoleUser(site, "demo", "demo"), "GET", "/identity/v3/auth/projects")
-    resource = {
-        "id": server,
-        "project_id": project.body["projects"][0]["id"],
-        "display_name": "web",
-        "host": "node1",
-        "flavor_id": "1",
-        "flavor_name": "small",
-        "metrics": {meter: {"archive_policy_name": "medium"}},
-    }
-    created = site.call_api(admin, "POST", f"{METRIC}/resource/instance", resource)
-    assert created.status == 201, created
-    now_s = site.env.wall_us() / 1_000_000 - 5
-    measures = [
-        {"timestamp": now_s - 60 * minutes_ago, "value": value}
-        for minutes_ago, value in enumerate(reversed(values))
-    ]
-    metric = created.body["metrics"][meter]
-    assert (
-        site.call_api(admin, "POST", f"{METRIC}/metric/{metric}/measures", measures).status == 202
-    )
 
 
 def test_server_metrics_page(site: ConsoleHarness) -> None:

@@ -28,8 +28,8 @@ from ring.store import RingStore
 from tests.support import load_clock
 from tests.support.postgres import PostgresServer
 from tests.support.running_cloud import RunningCloud
+from tests.system.nodes import free_ports, nodes, run_failing_command, wait_until
 from tests.system.swift import Swift
-from tests.system.test_nodes import free_ports, nodes, run_failing_command, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

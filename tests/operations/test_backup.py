@@ -32,8 +32,8 @@ from tests.old_data import contents
 from tests.support import tool_install
 from tests.support.postgres import PostgresServer
 from tests.support.running_cloud import BIN, RunningCloud
-from tests.system.test_nodes import free_ports, join, nodes
-from tests.system.test_servers import wait_until
+from tests.system.guests import wait_until
+from tests.system.nodes import free_ports, join, nodes
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -20,12 +20,12 @@ from botocore.exceptions import ClientError
 from cli.cloud.metrics_port import metrics_address
 from core.installation import Installation
 from tests.access.cloud import PASSWORD, VictimCloud
-from tests.api.test_tempest_compute import memory_hosts
+from tests.api.compute_hosts import memory_hosts
 from tests.support.planted_secrets import PlantedSecrets, encodings
 from tests.support.postgres import ROLE, PostgresServer
 from tests.support.running_cloud import RunningCloud
 from tests.support.two_node_lab import until
-from tests.system.test_nodes import free_ports
+from tests.system.nodes import free_ports
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

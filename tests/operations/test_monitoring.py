@@ -24,8 +24,8 @@ from tests.support.doc_page import run_page
 from tests.support.prometheus import Prometheus, program, promtool
 from tests.support.running_cloud import RunningCloud
 from tests.support.two_node_lab import until
+from tests.system.nodes import free_ports, join
 from tests.system.swift import Swift
-from tests.system.test_nodes import free_ports, join
 
 pytestmark = pytest.mark.long
 

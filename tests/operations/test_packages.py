@@ -27,8 +27,8 @@ from dashboard.pages.documentation import published_files
 from tests.support import debian_image, packages, tool_install
 from tests.support.packages import SplitCloud, as_user, chroot_command, in_root, s3_client
 from tests.support.two_node_lab import until
-from tests.system.test_cloud_image import TIMEOUT_S, Guest
-from tests.system.test_volume_device import credentials
+from tests.system.cloud_files import credentials
+from tests.system.debian_guests import TIMEOUT_S, Guest
 
 pytestmark = [
     pytest.mark.slow,

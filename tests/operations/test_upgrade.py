@@ -29,8 +29,8 @@ from tests.support.releases import (
 )
 from tests.support.running_cloud import BIN, RunningCloud
 from tests.support.two_node_lab import until
-from tests.system.test_nodes import free_ports, join
-from tests.system.test_start_and_stop import file_contents
+from tests.system.cloud_files import file_contents
+from tests.system.nodes import free_ports, join
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -25,7 +25,7 @@ from proxy.swift import app as swift_app
 from tests.access.cloud import Reply, VictimCloud
 from tests.access.matrix import ALLOWED, ROWS
 from tests.access.victim_resources import PLACEHOLDER
-from tests.api.test_tempest_compute import memory_hosts
+from tests.api.compute_hosts import memory_hosts
 from tests.support.console_harness import ConsoleHarness
 from tests.support.operate_harness import OperateHarness
 from tests.support.running_cloud import RunningCloud

@@ -20,7 +20,7 @@ from computed.agent.domain_xml import guest_user, parse_xml, serialize_xml
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.contract import RUNNING, SUSPENDED, VNC, Domain, HostProblems
 from core.errors import Unavailable
-from tests.contract.test_hypervisor import LIBVIRTD, SERVER, Exports, libvirt_hypervisor
+from tests.contract.hypervisors import LIBVIRTD, SERVER, Exports, libvirt_hypervisor
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 OTHER = "1c7b9f2e-0000-4000-8000-00000000f002"

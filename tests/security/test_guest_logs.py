@@ -17,13 +17,7 @@ from computed.contract import Domain
 from core.real import RealEnv
 from networkd.agent.dnsmasq import LOG_BYTES_MAX as DNSMASQ_LOG_BYTES_MAX
 from networkd.agent.dnsmasq import Dnsmasqs
-from tests.contract.test_hypervisor import (
-    LIBVIRTD,
-    SERVER,
-    Exports,
-    libvirt_hypervisor,
-    libvirtd_of,
-)
+from tests.contract.hypervisors import LIBVIRTD, SERVER, Exports, libvirt_hypervisor, libvirtd_of
 
 # 16-bit code that writes a memory segment to the first serial port in an endless loop.
 NOISE = bytes.fromhex("fa31c08ed8baf803fcbe007cb90040f36eebf6").ljust(510, b"A") + b"\x55\xaa"

@@ -24,7 +24,7 @@ from core.http import external_client
 from core.http.download import Fetcher
 from core.http.external_client import ExternalClient, GuardedClient
 from core.http.server import HttpServer, Request, Response
-from tests.unit.core.test_https import create_certificate
+from tests.unit.core.certificates import create_certificate
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n"

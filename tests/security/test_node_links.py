@@ -6,11 +6,9 @@ The tests also cover joining nodes that exceed their permissions.
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import socket
 import ssl
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import msgspec
@@ -23,62 +21,17 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.rpc import frame as framing
 from core.rpc.frame import Frame
-from core.rpc.link import FrameServer, Link, ServerConnection
+from core.rpc.link import FrameServer, Link
 from core.rpc.membership import Membership, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, MEMBERSHIP_FILE, Trust
 from noded import certificate_authority, join_client, primary, wire
 from noded.gossip import Gossip, call_node
 from noded.join_token import decode_token
-from noded.server import NodeServer
 from noded.shared_keys import SharedKeys
 from ring.epoch import Epoch
 from ring.store import THROTTLE_NAME, RingStore
+from tests.security.node_pair import CLUSTER_KEY, Pair, free_port, running_noded
 from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, create_primary
-
-CLUSTER_KEY = b"k" * 32
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return int(probe.getsockname()[1])
-
-
-class Pair:
-    """A primary node and a joined node.
-
-    `serve` runs an echo server with the primary node's identity.
-    """
-
-    def __init__(self, root: Path) -> None:
-        self.root = root
-        self.port = free_port()
-        self.alpha = create_primary(root / "alpha", f"127.0.0.1:{self.port}")
-        self.beta = add_node(self.alpha, root / "beta", "beta", f"127.0.0.1:{free_port()}")
-        self.address = f"tls:127.0.0.1:{self.port}"
-
-    @contextlib.asynccontextmanager
-    async def serve(self) -> AsyncIterator[FrameServer]:
-        def echo(connection: ServerConnection, call: Frame) -> None:
-            connection.reply(call, 0, call.head, call.body)
-
-        server = FrameServer(RealEnv(), CLUSTER_KEY, echo, trust=Trust(self.alpha.identity))
-        await server.listen(self.address)
-        try:
-            yield server
-        finally:
-            server.close()
-            await asyncio.sleep(0)
-
-    @contextlib.asynccontextmanager
-    async def link(
-        self, installation: Installation, key: bytes = CLUSTER_KEY
-    ) -> AsyncIterator[Link]:
-        link = Link(RealEnv(), self.address, key, trust=Trust(installation.identity))
-        try:
-            yield link
-        finally:
-            link.close()
-            await asyncio.sleep(0.01)
 
 
 @pytest.fixture
@@ -201,17 +154,6 @@ def test_old_tls_plain_tcp_and_missing_certificate_are_rejected(pair: Pair) -> N
             assert await first_bytes(pair, None) == b""
 
     asyncio.run(work())
-
-
-@contextlib.asynccontextmanager
-async def running_noded(installation: Installation) -> AsyncIterator[NodeServer]:
-    server = NodeServer(RealEnv(), installation, Trust(installation.identity), lambda: None)
-    await server.listen()
-    try:
-        yield server
-    finally:
-        server.frames.close()
-        await asyncio.sleep(0.01)
 
 
 def test_joining_node_may_only_fetch_ca_and_join(pair: Pair) -> None:

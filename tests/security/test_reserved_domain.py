@@ -16,7 +16,7 @@ from authd.bootstrap import bootstrap
 from authd.resource import projects
 from core.auth.service_token import RESERVED_DOMAIN_ID
 from core.sql import rows
-from tests.security.test_domain_managers import PASSWORD, Domain
+from tests.security.managed_domain import PASSWORD, Domain
 from tests.support.identity_harness import IdentityHarness
 
 

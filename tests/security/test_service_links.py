@@ -24,7 +24,7 @@ from core.rpc import service_wire as wire
 from core.rpc.link import FrameServer
 from core.rpc.service_client import ServiceLink
 from core.rpc.service_server import ServiceCalls, caller_of, request_of
-from tests.security.test_node_links import Pair, running_noded
+from tests.security.node_pair import Pair, running_noded
 from tests.support.compute_harness import ComputeHarness
 from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness, reply_of
 

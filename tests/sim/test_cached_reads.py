@@ -20,7 +20,7 @@ from sim.run import run_seed
 from store import versions
 from store.record import OBJECTS, Draft
 from store.register_types import Register
-from tests.sim.test_ring_change import ACCOUNT, LEAVING, RingChange
+from tests.sim.ring_change import ACCOUNT, LEAVING, RingChange
 from tests.support.virtual_time import World, run
 
 

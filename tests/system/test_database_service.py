@@ -15,7 +15,7 @@ from core.auth.service_token import RESERVED_DOMAIN_ID
 from core.errors import Refused
 from tests.support.engine_cloud import SITE_DIRECTORY, EngineCloud, engine_cloud, until
 from tests.support.releases import export_previous_release
-from tests.system.test_database_acceptance import API, PASSWORD, Instance, Site
+from tests.system.database_instances import API, PASSWORD, Instance, Site
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

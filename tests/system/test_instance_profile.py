@@ -8,18 +8,23 @@ import subprocess
 import tarfile
 from pathlib import Path
 
+import pytest
+
 from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
 from cli.main import find_system_tools
 from ec2d.mapping.ids import INSTANCE
-from tests.api.test_stack_queues import aws_client
+from tests.api.sdk_clients import aws_client
 from tests.support import tool_install
 from tests.support.iam_harness import document_of
 from tests.support.running_cloud import RunningCloud
-from tests.system import test_cloud_image
-from tests.system.test_cloud_image import SSH_OPTIONS, TIMEOUT_S, Cloud, Guest
+from tests.system.debian_guests import SSH_OPTIONS, TIMEOUT_S, Cloud, Guest
 
-pytestmark = test_cloud_image.pytestmark
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.filterwarnings("ignore::PendingDeprecationWarning", "ignore::DeprecationWarning"),
+]
 PROGRAM = """
 import botocore.session
 s3 = botocore.session.Session().create_client("s3")

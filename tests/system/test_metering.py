@@ -14,9 +14,8 @@ import pytest
 from core.installation import Installation
 from core.runtime.netns import host_namespace
 from tests.support.running_cloud import RunningCloud
-from tests.system.test_power_cut import boot, private_key, run_in_guest
-from tests.system.test_servers import host_is_up, taps, wait_until
-from tests.system.test_volume_device import credentials
+from tests.system.cloud_files import credentials
+from tests.system.guests import boot, host_is_up, private_key, run_in_guest, taps, wait_until
 
 pytestmark = [
     pytest.mark.slow,

@@ -18,9 +18,8 @@ from noded.cluster_state.activation import activate
 from tests.support.ha_lab import HaLab
 from tests.support.postgres import PostgresServer
 from tests.support.running_cloud import RunningCloud
-from tests.system.test_nodes import free_ports, join
-from tests.system.test_servers import wait_until
-from tests.system.test_shared_settings import follows_the_database
+from tests.system.guests import wait_until
+from tests.system.nodes import follows_the_database, free_ports, join
 
 pytestmark = pytest.mark.long
 

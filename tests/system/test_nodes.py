@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import socket
-import subprocess
-import time
 from pathlib import Path
 
 import pytest
@@ -17,52 +14,17 @@ from cli.cluster.node import servers_on
 from core.auth import keyring
 from core.installation import Installation
 from sim.commands.check_plane import run_module
-from tests.support import load_clock
-from tests.support.running_cloud import BIN, RunningCloud
+from tests.support.running_cloud import RunningCloud
+from tests.system.nodes import (
+    free_ports,
+    join,
+    nodes,
+    run_failing_command,
+    wait_until,
+)
 from tests.system.swift import Swift
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-
-PORTS = 8  # Consecutive ports for noded and its storage processes.
-# Tracked because a node daemon starts listening shortly after `up` returns.
-allocated_ports: set[int] = set()
-
-
-def free_ports() -> int:
-    """Return the first port of a free range that was not handed out before."""
-    for first in range(20_000, 60_000, PORTS):
-        if first in allocated_ports:
-            continue
-        try:
-            for port in range(first, first + PORTS):
-                socket.create_server(("127.0.0.1", port)).close()
-        except OSError:
-            continue
-        allocated_ports.add(first)
-        return first
-    raise AssertionError("no ports are free")
-
-
-def nodes(cloud: RunningCloud) -> dict[str, dict[str, object]]:
-    listed = json.loads(cloud.command("node", "list", "--json"))["nodes"]
-    return {row["name"]: row for row in listed}
-
-
-def join(member_node: RunningCloud, data: Path, name: str, *arguments: str) -> RunningCloud:
-    """Join a new machine to the cluster, as an operator would."""
-    join_token = json.loads(member_node.command("node", "token", "--json"))
-    machine = RunningCloud(data)
-    machine.command(
-        "node",
-        "join",
-        join_token["address"],
-        *("--token", join_token["token"], "--name", name, "--devices", "2"),
-        *("--cluster-listen", f"127.0.0.1:{free_ports()}"),
-        *("--object-port", "0", "--api-port", "0", "--without", "compute", "--json"),
-        *arguments,
-    )
-    machine.env = json.loads(machine.command("env", "--format", "json"))
-    return machine
 
 
 @pytest.fixture
@@ -190,21 +152,3 @@ def is_healthy(cloud: RunningCloud, *, devices: int, nodes: int) -> bool:
     """
     report = cloud.command("doctor", check=False)
     return report.count("registers") == devices and report.count("responds, ring epoch") == nodes
-
-
-def run_failing_command(cloud: RunningCloud, *arguments: str) -> str:
-    result = subprocess.run(
-        [BIN / "ringstack", *arguments, "--data", str(cloud.data)],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert result.returncode == 1
-    return result.stderr
-
-
-def wait_until(condition, seconds: float = 10.0) -> None:
-    deadline = load_clock.now_s() + seconds
-    while not condition():
-        assert load_clock.now_s() < deadline
-        time.sleep(0.1)

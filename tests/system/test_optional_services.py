@@ -7,9 +7,7 @@ import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 from urllib.error import HTTPError
-from urllib.request import Request, urlopen
 
 import pytest
 
@@ -18,6 +16,7 @@ from cli.cloud.apply_settings import apply_settings, resolve
 from cli.cloud.ports import free_port
 from core.installation import Installation
 from tests.support.running_cloud import BIN, RunningCloud
+from tests.system.admin_client import Admin
 
 ALL_OFF = [word for name in OPTIONAL for word in ("--without", name)]
 ALL_ON = [word for name in OPTIONAL for word in ("--with", name)]
@@ -31,28 +30,6 @@ def running(tmp_path: Path) -> Iterator[RunningCloud]:
     cloud = RunningCloud(tmp_path / "data")
     yield cloud
     cloud.end()
-
-
-class Admin:
-    """The administrator's API session, with the catalog's service IDs by type."""
-
-    def __init__(self, cloud: RunningCloud) -> None:
-        env, domain = cloud.env, {"id": "default"}
-        self._url, self._token = env["OS_AUTH_URL"].removesuffix("/identity/v3"), ""
-        user = {"name": env["OS_USERNAME"], "domain": domain, "password": env["OS_PASSWORD"]}
-        auth = {
-            "identity": {"methods": ["password"], "password": {"user": user}},
-            "scope": {"project": {"name": env["OS_PROJECT_NAME"], "domain": domain}},
-        }
-        token = self.call("/identity/v3/auth/tokens", {"auth": auth})["token"]
-        self.catalog = {entry["type"]: entry["id"] for entry in token["catalog"]}
-
-    def call(self, path: str, body: Any = None, method: str | None = None) -> Any:
-        headers = {"Content-Type": "application/json", "X-Auth-Token": self._token}
-        data = None if body is None else json.dumps(body).encode()
-        with urlopen(Request(self._url + path, data, headers, method=method)) as response:
-            self._token = response.headers.get("X-Subject-Token", self._token)
-            return json.loads(response.read() or "null")
 
 
 def run_command(cloud: RunningCloud, *arguments: str) -> subprocess.CompletedProcess[str]:

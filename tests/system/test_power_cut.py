@@ -8,7 +8,6 @@ import subprocess
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import openstack
 import pytest
@@ -18,10 +17,16 @@ from cli.guest import image as guest_image
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
 from networkd.agent.dnsmasq import ROOT
-from tests.support import load_clock, tool_install
+from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
-from tests.system.test_servers import GUEST_TIMEOUT_S, host_is_up, wait_until
-from tests.system.test_volume_device import credentials
+from tests.system.cloud_files import credentials
+from tests.system.guests import (
+    boot,
+    host_is_up,
+    private_key,
+    run_in_guest,
+    wait_until,
+)
 
 pytestmark = [
     pytest.mark.slow,
@@ -46,43 +51,6 @@ def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
     wait_until(lambda: host_is_up(running))
     yield running
     running.end()
-
-
-def run_in_guest(key: Path, address: str, command: str) -> str:
-    """Run a command in a guest, retrying until it produces output; return the output."""
-    options = ("StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "ConnectTimeout=10")
-    ssh = ["ssh", "-q", "-i", str(key), *(f"-o{option}" for option in options), f"root@{address}"]
-    deadline = load_clock.now_s() + GUEST_TIMEOUT_S
-    while not (output := subprocess.run([*ssh, command], capture_output=True, check=False).stdout):
-        assert load_clock.now_s() < deadline, f"{address} does not answer"
-        time.sleep(1)
-    return output.decode()
-
-
-def private_key(api: Any, directory: Path) -> Path:
-    """Create the key pair that `boot` uses, and return its private key file."""
-    key = directory / "key"
-    key.touch(mode=0o600)
-    key.write_text(api.compute.create_keypair(name="key").private_key)
-    return key
-
-
-def boot(api: Any, name: str) -> str:
-    """Create a server with a volume, and return its floating IP."""
-    server = api.create_server(
-        name,
-        image="guest",
-        flavor="tiny",
-        network="private",
-        key_name="key",
-        auto_ip=False,
-        volumes=[api.create_volume(1, wait=True).id],
-        wait=True,
-    )
-    (port,) = api.network.ports(device_id=server.id)
-    public = api.network.find_network("public")
-    floating_ip = api.network.create_ip(floating_network_id=public.id, port_id=port.id)
-    return str(floating_ip.floating_ip_address)
 
 
 def cut_power(cloud: RunningCloud) -> None:

@@ -19,8 +19,8 @@ from core.rpc.queue_wire import ACCOUNT
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
-from tests.system.test_nodes import wait_until
-from tests.system.test_optional_services import Admin
+from tests.system.admin_client import Admin
+from tests.system.nodes import wait_until
 from volume.objects import StoreObjects
 from volume.shared_log import entry_name
 

@@ -9,7 +9,7 @@ import random
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -24,14 +24,14 @@ from cli.demo.server import ServerDemo, run_server_demo
 from cli.guest import image as guest_image
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
-from tests.support import load_clock, tool_install
+from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, kill
-from tests.system.test_volume_device import credentials
+from tests.system.cloud_files import credentials
+from tests.system.guests import GUEST_TIMEOUT_S, host_is_up, taps, wait_until
 
 pytestmark = pytest.mark.slow
 PNG = b"\x89PNG"
 RECOVERY_TIMEOUT_S = 30.0
-GUEST_TIMEOUT_S = 240.0  # An emulated guest boots in seconds, or in a minute on a busy machine.
 VICTIMS = ("compute", "network", "apid", "blockd")
 LONG_SUITE_VICTIMS = {"compute", "network", "blockd"}  # These are tested only in the long suite.
 
@@ -50,32 +50,9 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     running.end()
 
 
-def host_is_up(cloud: RunningCloud) -> bool:
-    """Return True if a compute service is reported as up."""
-    result = cloud.run("openstack", "compute", "service", "list", "-f", "json", check=False)
-    return any(row["State"] == "up" for row in json.loads(result.stdout or "[]"))
-
-
-def wait_until(condition: Callable[[], bool], timeout_s: float = 60.0) -> None:
-    """Poll until a condition is true, failing after `timeout_s`."""
-    deadline = load_clock.now_s() + timeout_s
-    while not condition():
-        assert load_clock.now_s() < deadline, "the request timed out"
-        time.sleep(0.1)
-
-
 def openstack_json(cloud: RunningCloud, *arguments: str) -> object:
     """Run an `openstack` command and return its decoded JSON output."""
     return json.loads(cloud.run("openstack", *arguments, "-f", "json").stdout or "null")
-
-
-def taps(cloud: RunningCloud) -> list[str]:
-    """Return the names of the guest tap devices on the host."""
-    name = host_namespace(Installation(cloud.data))
-    result = subprocess.run(
-        ["ip", "-n", name, "-j", "link"], capture_output=True, text=True, check=True
-    )
-    return [row["ifname"] for row in json.loads(result.stdout) if row["ifname"].startswith("tap")]
 
 
 def guest_logs(cloud: RunningCloud) -> list[str]:

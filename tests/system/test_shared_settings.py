@@ -13,9 +13,9 @@ import requests
 
 from core.errors import Unavailable
 from noded.cluster_state.activation import activate
-from noded.cluster_state.settings.state import read_state
 from tests.support.ha_lab import Api, HaLab, Machine, until
 from tests.support.postgres import PostgresServer
+from tests.system.nodes import follows_the_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -47,11 +47,6 @@ def rejects_weak_passwords(api: Api, machine: Machine) -> bool:
         return api.at(machine).request("POST", "/identity/v3/users", body).status_code == 400
     except requests.ConnectionError:  # The API process is restarting.
         return False
-
-
-def follows_the_database(machine: Machine) -> bool:
-    state = read_state(machine.installation)
-    return state is not None and not state.unshared
 
 
 def doctor(machine: Machine) -> str:

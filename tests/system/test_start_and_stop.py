@@ -17,6 +17,7 @@ from core.data_format import DATA_FORMAT
 from tests.support.postgres import PostgresServer
 from tests.support.running_cloud import BIN, RunningCloud
 from tests.support.two_node_lab import until
+from tests.system.cloud_files import file_contents
 
 pytestmark = pytest.mark.slow
 
@@ -45,10 +46,6 @@ def database_server() -> Iterator[PostgresServer]:
     server = PostgresServer()
     yield server
     server.stop()
-
-
-def file_contents(root: Path) -> dict[Path, bytes]:
-    return {path: path.read_bytes() for path in root.rglob("*") if path.is_file()}
 
 
 def test_slow_final_sync_keeps_the_indexes(cloud: RunningCloud) -> None:

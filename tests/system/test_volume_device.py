@@ -21,6 +21,7 @@ from tests.support import load_clock, nbd_tools, postgres
 from tests.support.nbd_tools import nbdsh, run
 from tests.support.running_cloud import RunningCloud, differences, kill, wait_for_exit
 from tests.support.two_node_lab import until
+from tests.system.cloud_files import credentials
 
 pytestmark = [
     pytest.mark.slow,
@@ -85,15 +86,6 @@ def is_free(device: str) -> bool:
     except OSError:
         return False
     return True
-
-
-def credentials(cloud: RunningCloud) -> dict[str, str]:
-    names = {name.removeprefix("OS_").lower(): value for name, value in cloud.env.items()}
-    fields = ("auth_url", "username", "password", "project_name", "user_domain_id")
-    return {
-        **{name: names[name] for name in (*fields, "project_domain_id")},
-        "region_name": names["region_name"],
-    }
 
 
 def kill_daemon(cloud: RunningCloud, name: str) -> None:

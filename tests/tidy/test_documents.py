@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from tests.tidy.documents import documents
 from tests.tidy.source import PACKAGES, ROOT
 from tests.tidy.wording import files_below
 
@@ -15,12 +16,6 @@ SOURCE_PATH = re.compile(r"`((?:[\w-]+/)*(?:[\w-]+\.(?:py|md))|(?:[\w-]+/){2,})`
 SYMBOL = re.compile(rf"`((?:{'|'.join(PACKAGES)})(?:\.\w+){{2,}})`")
 SYMBOL_IN_FILE = re.compile(r"`([\w.]+)`\s+(?:in|from)\s+`((?:\w+/)+\w+\.py)`")
 FENCED = re.compile(r"(?ms)^\s*```.*?^\s*```")
-
-
-def documents() -> list[Path]:
-    directories = (ROOT / name for name in ("docs", *PACKAGES))
-    nested = [path for directory in directories for path in files_below(directory, (".md",))]
-    return [*sorted(ROOT.glob("*.md")), *nested]
 
 
 def prose_of(document: Path) -> str:

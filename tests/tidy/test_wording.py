@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.tidy.documents import documents
 from tests.tidy.source import PACKAGES, ROOT
-from tests.tidy.test_documents import documents
 from tests.tidy.wording import files_below, measure
 
 VAGUE_WORDS_PER_10K_MAX = 20

@@ -11,13 +11,13 @@ from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.loop import Agent, CommandLog
 from computed.contract import Capacity, HostReport
 from computed.service import Service as ComputeService
+from tests.dashboard.api_setup import PUBLIC_KEY
 from tests.dashboard.balancer_resources import change, upload_certificate
 from tests.dashboard.bare_metal_resources import enroll_node
 from tests.dashboard.cloud_resources import TRANSITIONAL_STATUS
 from tests.dashboard.console_client import LoadedPage
 from tests.dashboard.data_resources import FakeEngines
 from tests.dashboard.fields.samples import TEMPLATE, UPLOAD_NAME
-from tests.dashboard.test_compute_pages import PUBLIC_KEY
 from tests.support.compute_harness import LocalApi
 from tests.support.console_harness import POLL_INTERVAL_S, POLLS_MAX, ConsoleHarness, ConsoleUser
 

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
+from tests.dashboard.api_setup import api_request
 from tests.dashboard.browser import origin_of
 from tests.dashboard.cloud_resources import CloudResources, wait_until
-from tests.dashboard.tasks.test_task_servers import COMPUTE, LATEST, check_layout, open_tab, press
-from tests.dashboard.test_foreign_content import api_request
+from tests.dashboard.tasks.navigation import COMPUTE, LATEST, check_layout, open_tab, press
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

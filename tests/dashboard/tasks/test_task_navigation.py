@@ -13,7 +13,7 @@ from dashboard.pages.documentation import published_files
 from tests.dashboard import browser
 from tests.dashboard.cloud_resources import CloudResources
 from tests.dashboard.console_client import ConsoleClient
-from tests.dashboard.test_search_and_guide import assert_resolves
+from tests.dashboard.page_checks import assert_resolves
 from tests.support.console_harness import check_page
 from tests.support.running_cloud import RunningCloud
 

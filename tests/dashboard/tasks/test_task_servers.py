@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 import base64
-import importlib
-import os
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.dashboard.api_setup import PUBLIC_KEY, api_request
 from tests.dashboard.browser import origin_of
 from tests.dashboard.cloud_resources import CloudResources, wait_until
-from tests.dashboard.test_compute_pages import PUBLIC_KEY
-from tests.dashboard.test_foreign_content import api_request
+from tests.dashboard.tasks.navigation import COMPUTE, LATEST, check_layout, open_tab, press
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-COMPUTE = "/compute/v2.1"
-LATEST = {"OpenStack-API-Version": "compute 2.79"}
 PREFIX = "launched"  # All servers of this module have names that start with this word.
 SCRIPT = "#!/bin/sh\necho 'é <b> & %0A' > /tmp/greeting\n"
 
@@ -41,32 +37,6 @@ def cleanup(resources: CloudResources) -> Iterator[None]:
     for server in list_servers(resources):
         resources.api_request("DELETE", f"{COMPUTE}/servers/{server['id']}")
     wait_until(lambda: not list_servers(resources))
-
-
-def press(page: Any, *names: str) -> None:
-    """Press buttons in order. Each must load a page without an error."""
-    for name in names:
-        with page.expect_navigation() as navigation:
-            page.get_by_role("button", name=name, exact=True).click()
-        assert navigation.value.ok, page.get_by_role("main").inner_text()
-
-
-def open_tab(page: Any, name: str) -> None:
-    """Open a tab of the server's page."""
-    with page.expect_navigation():
-        page.get_by_label("This server").get_by_role("link", name=name).click()
-
-
-def check_layout(page: Any, name: str) -> None:
-    """Check the page for overflow and axe violations, on a phone and on a desktop."""
-    axe = importlib.import_module("axe_playwright_python.sync_playwright").Axe()
-    for width, scheme in ((375, "dark"), (1280, "light")):
-        page.set_viewport_size({"width": width, "height": 800})
-        page.emulate_media(color_scheme=scheme)
-        if pictures := os.environ.get("RINGSTACK_PICTURES"):
-            page.screenshot(path=f"{pictures}/{name}-{width}-{scheme}.png", full_page=True)
-        assert page.evaluate("document.documentElement.scrollWidth - innerWidth") == 0, name
-    assert [violation["id"] for violation in axe.run(page).response["violations"]] == [], name
 
 
 def fill_launch_form(page: Any, cloud: RunningCloud, resources: CloudResources, name: str) -> None:

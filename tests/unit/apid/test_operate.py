@@ -29,7 +29,7 @@ from tests.support.compute_harness import ComputeHarness
 from tests.support.local_cluster import ring_of
 from tests.support.operate_harness import ACCOUNT, OperateHarness
 from tests.support.virtual_time import World, run
-from tests.unit.proxy_repair.test_repair import draft, pieces
+from tests.unit.proxy_repair.replicas import draft, pieces
 
 REFERENCE_PAGE = Path(__file__).parents[3] / "docs" / "reference/operate.md"
 ACCESS_MATRIX = Path(__file__).parents[2] / "access" / "operate.yaml"

@@ -3,18 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import AsyncIterator
 from pathlib import Path
 from unittest import mock
 
 import pytest
 
-from authd import revocations
 from authd.accounts import members, numbers
 from authd.token.key_reserve import KeyReserve
-from authd.token.lookups import Lookups
-from authd.token.revocation_feed import RevocationFeed
 from core.auth.identity_client import IdentityLink
 from core.auth.identity_wire import PrincipalName
 from core.auth.keyring import Keyring
@@ -22,59 +17,9 @@ from core.auth.revocation import CREDENTIAL, USER
 from core.errors import Refused, Unavailable
 from core.sql.connection import database_unavailable
 from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness
+from tests.unit.authd.feed_harness import PUSH_TIMEOUT_S, FeedHarness, connected_feed
 
-KEY = b"k" * 32
 ROOT_ACCESS_KEY = "ROOT" * 5
-PUSH_TIMEOUT_S = 1.0
-
-
-class FeedHarness:
-    """A harness's revocation server on a socket, and one service client connected to it."""
-
-    def __init__(self, site: IdentityHarness) -> None:
-        self.site = site
-        self.address = f"unix:{site.directory}/apid.sock"
-        self.followers: RevocationFeed | None = None
-        keyring = Keyring(site.directory / "keys")
-        keyring.load()
-        self.link = IdentityLink(site.env, self.address, KEY, keyring)
-
-    async def serve(self) -> None:
-        self.followers = RevocationFeed(
-            self.site.authority, KEY, Lookups(self.site.authority).handlers()
-        )
-        await self.followers.listen(self.address)
-
-    def die(self) -> None:
-        assert self.followers is not None
-        self.followers.close()
-        self.site.authority.database.commit_hooks.remove(self.followers._on_commit)
-
-    async def revoke(self, kind: str, key: str) -> None:
-        async with self.site.database.write() as db:
-            await revocations.add(db, kind, key, self.site.env.wall_us())
-
-    async def until_refused(self, token: str) -> None:
-        async with asyncio.timeout(PUSH_TIMEOUT_S):
-            while True:
-                try:
-                    self.link.verify(token)
-                except Refused:
-                    return
-                await asyncio.sleep(0.005)
-
-
-@contextlib.asynccontextmanager
-async def connected_feed(site: IdentityHarness) -> AsyncIterator[FeedHarness]:
-    feed = FeedHarness(site)
-    await feed.serve()
-    feed.link.start()
-    assert await feed.link.wait_synced(5)
-    try:
-        yield feed
-    finally:
-        feed.link.close()
-        feed.die()
 
 
 def get_user_id(site: IdentityHarness, token: str) -> str:

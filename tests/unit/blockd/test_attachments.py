@@ -5,23 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.support.block_harness import BlockStorageHarness
+from tests.unit.blockd.volume_requests import INSTANCE, attach, status
 
-INSTANCE = "11111111-1111-4111-8111-111111111111"
 CONNECTOR = {"host": "compute1", "mountpoint": "/dev/vdb"}
-
-
-def attach(site: BlockStorageHarness, volume: str, **more: object) -> dict:
-    """Create an attachment for a volume and return it."""
-    attributes = {"volume_uuid": volume, "instance_uuid": INSTANCE, **more}
-    reply = site.call("POST", "/attachments", {"attachment": attributes})
-    assert reply.status == 200, reply
-    attachment: dict = reply.body["attachment"]
-    return attachment
-
-
-def status(site: BlockStorageHarness, volume: str) -> str:
-    """Return a volume's status."""
-    return site.status("volume", volume)
 
 
 def test_attachment_lifecycle(site: BlockStorageHarness) -> None:

@@ -13,7 +13,7 @@ from blockd.nbd.wire import Command, Error
 from core.errors import Corrupt
 from core.observability.damage import DAMAGE
 from core.observability.metrics import Metrics
-from tests.unit.blockd.test_host import Node, on_node
+from tests.unit.blockd.node import Node, on_node
 
 
 async def damaged(*_: Any) -> None:

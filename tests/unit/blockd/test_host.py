@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
@@ -18,7 +17,7 @@ from blockd.agent.spool import Spool
 from blockd.agent.wire import OpenCall, RelayCall
 from blockd.contract import Limits
 from blockd.nbd import sockets
-from blockd.nbd.server import NbdServer, tls_settings
+from blockd.nbd.server import tls_settings
 from blockd.nbd.wire import Command, Error
 from core.errors import Conflict, Corrupt, NotFound, Refused, RingstackError, Unavailable
 from core.real import RealEnv
@@ -26,40 +25,10 @@ from core.rpc.frame import Frame
 from core.rpc.link import Link
 from core.rpc.wire_error import error_of, failure_of
 from tests.unit.blockd.nbd_client import NbdClient
+from tests.unit.blockd.node import MIB, Node, on_node
 from volume.memory import MemoryVolumes
 
 KEY = b"k" * 32
-MIB = 1 << 20
-
-
-class Node:
-    """Export host whose volumes outlive it, like volumes on the ring."""
-
-    def __init__(self, root: Path, volumes: MemoryVolumes) -> None:
-        self.root = root
-        self.volumes = volumes
-        self.server = NbdServer(root / "nbd")
-        self.host = ExportManager(
-            lambda: volumes, self.server, root / "exports.json", node="n1", key=b"key"
-        )
-
-    async def client(self, name: str) -> NbdClient:
-        client = await NbdClient.connect(self.server.socket(name))
-        await client.go(name)
-        return client
-
-
-def on_node(root: Path, work: Callable[[Node], Awaitable[None]]) -> None:
-    async def body() -> None:
-        volumes = MemoryVolumes(lambda: 0)
-        for name in ("v", "w"):
-            await volumes.create(name, MIB)
-        node = Node(root, volumes)
-        async with asyncio.timeout(30):
-            await work(node)
-            await node.host.stop()
-
-    asyncio.run(body())
 
 
 async def lose_writes_since(volumes: MemoryVolumes, snapshot_id: str) -> None:

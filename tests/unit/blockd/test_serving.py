@@ -17,8 +17,7 @@ from core.real import RealEnv
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer
 from tests.support.block_harness import BlockStorageHarness
-from tests.unit.blockd.test_attachments import attach, status
-from tests.unit.blockd.test_snapshots import create_group
+from tests.unit.blockd.volume_requests import attach, create_group, status
 from volume.contract import Fenced, VolumeInfo
 
 

@@ -7,6 +7,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.support.block_harness import BlockStorageHarness
+from tests.unit.blockd.volume_requests import create_group
 
 
 def test_snapshot_create_update_and_delete(site: BlockStorageHarness) -> None:
@@ -119,19 +120,6 @@ def test_manageable_volumes_are_paginated(site: BlockStorageHarness) -> None:
     assert page(f"sort=size:asc&limit=2&marker={marker}") == [largest]
     for query in ("sort=colour", "marker=gone"):
         assert site.admin("GET", f"/manageable_volumes?host=node1&{query}").status == 400
-
-
-def create_group(site: BlockStorageHarness, count: int) -> tuple[str, list[str]]:
-    """Create a group with `count` volumes; return the group ID and the volume IDs."""
-    volume_type = site.call("GET", "/types/default").body["volume_type"]["id"]
-    group_type = site.call("GET", "/group_types/default").body["group_type"]["id"]
-    group_spec = {"group_type": group_type, "volume_types": [volume_type], "name": "group"}
-    group = site.call("POST", "/groups", {"group": group_spec}).body["group"]["id"]
-    names = [
-        site.make("volume", size=1, group_id=group, volume_type=volume_type)["id"]
-        for _ in range(count)
-    ]
-    return group, names
 
 
 def test_group_snapshot_is_consistent_and_can_be_cloned(site: BlockStorageHarness) -> None:

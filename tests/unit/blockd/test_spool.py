@@ -18,7 +18,7 @@ from blockd.agent.spool import Record, Spool, decode_records, encode_record, res
 from core.errors import Unavailable
 from core.real import boot_id
 from tests.unit.blockd.write_through_disk import WriteThroughDisk
-from tests.unit.volume.test_store_failures import FaultyObjects, run_on_faulty_store
+from tests.unit.volume.faulty_store import FaultyObjects, run_on_faulty_store
 from volume.contract import BLOCK_BYTES, WriteAcceptance, WriteCallback
 from volume.manager import StoreVolumes
 from volume.memory import MemoryDisk, MemoryVolumes

@@ -19,7 +19,7 @@ from computed.agent.api_client import check_server_ids
 from computed.contract import DesiredHostState, DesiredServer
 from core.errors import Corrupt, Refused, Unavailable
 from core.installation import Installation
-from tests.unit.cli.test_install import install_cloud
+from tests.unit.cli.installations import install_cloud
 
 USER_ID = 65_534
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="the agent supervisor runs as root")

@@ -12,8 +12,8 @@ from cli.fsck.survey import Survey
 from store import names
 from store.record import VERSIONS, ListQuery, ObjectName
 from tests.support.local_cluster import LocalCluster
-from tests.unit.cli.test_fsck import ACCOUNT, check, on_cluster
-from tests.unit.proxy_repair.test_repair import draft, pieces
+from tests.unit.cli.fsck_cluster import ACCOUNT, check, on_cluster
+from tests.unit.proxy_repair.replicas import draft, pieces
 
 KEY = ObjectName(ACCOUNT, "plain", "history")
 

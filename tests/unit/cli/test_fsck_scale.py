@@ -26,8 +26,8 @@ from store.repair.throttle import Throttle
 from store.sweep.orphans import OrphanSweep
 from tests.support.local_cluster import LocalCluster
 from tests.support.prefill import small_object, write_registers
-from tests.unit.cli.test_fsck import ACCOUNT, check, device, extent_of, on_cluster, range_of
-from tests.unit.proxy_repair.test_repair import repair
+from tests.unit.cli.fsck_cluster import ACCOUNT, check, device, extent_of, on_cluster, range_of
+from tests.unit.proxy_repair.replicas import repair
 
 
 async def write(

@@ -14,8 +14,7 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from authd.app import is_single_node
-from cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
-from cli.cloud.init_data_dir import REGION, device_paths, install, node_name, policies_for
+from cli.cloud.init_data_dir import REGION, device_paths, node_name, policies_for
 from cli.cloud.ports import free_port
 from cli.cloud.up import check_same_devices, split_devices, wait_until_settled
 from cli.main import main
@@ -23,31 +22,8 @@ from core.errors import Conflict, Refused
 from core.installation import IDENTITY, Installation, public_addresses
 from ring.device import Device
 from ring.store import RingStore, local_devices
+from tests.unit.cli.installations import apply_options, check_running, install_cloud
 from tests.unit.noded.cluster import add_node, create_primary
-
-
-def install_cloud(data: Path, *devices: str, region: str = REGION) -> Installation:
-    installation = Installation(data)
-    install(
-        installation,
-        devices=devices,
-        listen="127.0.0.1",
-        object_port=free_port("127.0.0.1"),
-        api_port=free_port("127.0.0.1"),
-        proxy_count=2,
-        region=region,
-    )
-    return installation
-
-
-def apply_options(installation: Installation, **options: object) -> None:
-    """Apply settings as the options of `ringstack up` do, without starting the cloud."""
-    apply_settings(resolve(installation, options))
-
-
-def check_running(installation: Installation, **options: object) -> None:
-    """Check settings as the options of `ringstack up` are checked while the cloud runs."""
-    check_unchanged(resolve(installation, options))
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,7 @@ from cli.ownership import check_ownership, restore_owner
 from core.errors import Refused
 from core.installation import IDENTITY, Installation
 from core.real import check_writable, make_directory, write_durably
-from tests.unit.cli.test_install import install_cloud
+from tests.unit.cli.installations import install_cloud
 
 OWNER_UID = 65534
 

@@ -27,7 +27,7 @@ from core.errors import Conflict, Refused, Unavailable
 from core.format_record import FORMATS
 from core.installation import CONFIG, Installation
 from ring.store import local_devices
-from tests.unit.cli.test_install import apply_options, install_cloud
+from tests.unit.cli.installations import apply_options, install_cloud
 from tests.unit.noded.cluster import add_node, create_primary
 
 SECRET = "planted-secret"

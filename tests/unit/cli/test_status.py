@@ -28,7 +28,7 @@ from core.errors import Refused
 from core.installation import Installation
 from core.runtime import netns
 from core.runtime.daemon_state import STOPPED, DaemonState
-from tests.unit.cli.test_install import install_cloud
+from tests.unit.cli.installations import install_cloud
 
 
 def invoke(*arguments: str, exit_code: int = 0) -> str:

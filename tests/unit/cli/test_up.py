@@ -29,7 +29,7 @@ from ring.file import encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore, local_devices
 from tests.support.small_disk import fill, small_disk
-from tests.unit.cli.test_install import apply_options, check_running, install_cloud
+from tests.unit.cli.installations import apply_options, check_running, install_cloud
 
 
 def test_free_port_is_below_the_ephemeral_range() -> None:

@@ -11,8 +11,8 @@ from collections.abc import Callable
 import pytest
 
 from tests.support.compute_harness import ComputeHarness
+from tests.unit.computed.crashes import crash_at_each_step
 
-STEPS_MAX = 40
 Begin = Callable[[ComputeHarness, str], None]
 
 
@@ -43,20 +43,6 @@ def check_nothing_leaked(site: ComputeHarness) -> None:
     assert machine_count(site) == 0
     assert (site.volumes.attachments, site.networks.ports) == ({}, {})
     assert claimed_vcpus(site) == 0
-
-
-def crash_at_each_step(
-    site: ComputeHarness, begin: Callable[[], str], check: Callable[[str], None]
-) -> int:
-    """Crash at each step in turn, recover and check; return the number of steps."""
-    for step in range(1, STEPS_MAX):
-        server_id = begin()
-        crashed = site.die_at(step)
-        site.run_until_idle()
-        check(server_id)
-        if not crashed:
-            return step - 1
-    raise AssertionError("there is no end")
 
 
 def delete_server(site: ComputeHarness, server_id: str) -> None:

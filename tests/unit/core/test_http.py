@@ -9,12 +9,12 @@ import struct
 import tracemalloc
 
 import pytest
-import uvloop
 
 from core import limits
 from core.errors import Conflict
 from core.http.server import BodyTruncated, Request, Response
 from tests.support.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
+from tests.unit.core.http_exchange import read_response, run
 
 
 @contextlib.asynccontextmanager
@@ -36,35 +36,6 @@ async def serving(handler):
         for writer in writers:
             writer.close()
         await server.stop(0.05)
-
-
-def run(work):
-    """Run a test's coroutine in uvloop, as production does."""
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(asyncio.wait_for(work, 20))
-
-
-async def read_response(reader, method="GET"):
-    """Read one response and return its status, lower-cased headers and body."""
-    head = await reader.readuntil(b"\r\n\r\n")
-    status_line, *lines = head.decode().split("\r\n")[:-2]
-    headers = {k.lower(): v for k, v in (line.split(": ", 1) for line in lines)}
-    status = int(status_line.split()[1])
-    if status == 100:
-        return status, headers, b""
-    body = b""
-    if method == "HEAD" or status in {204, 304}:
-        pass
-    elif headers.get("transfer-encoding") == "chunked":
-        while size := int(await reader.readline(), 16):
-            body += await reader.readexactly(size)
-            await reader.readexactly(2)
-        await reader.readexactly(2)
-    elif "content-length" in headers:
-        body = await reader.readexactly(int(headers["content-length"]))
-    else:
-        body = await reader.read()
-    return status, headers, body
 
 
 async def exchange(handler, *messages, method="GET"):

@@ -11,7 +11,6 @@ import ssl
 
 import pytest
 
-from cli.cloud import self_signed
 from cli.listener import listener_at
 from core.errors import Refused
 from core.http.forwarded import TrustedProxies
@@ -19,16 +18,10 @@ from core.http.server import Request, Response
 from core.http.server_certificate import ServerCertificate
 from core.http.tls_transport import EMPTY_RECORDS_MAX, PIECE_BYTES, TlsTransport
 from tests.support.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
-from tests.unit.core.test_http import read_response, run
+from tests.unit.core.certificates import NOW, create_certificate
+from tests.unit.core.http_exchange import read_response, run
 
-NOW = dt.datetime.now(dt.UTC)
 REMOTE_ADDRESS = "127.0.0.2"  # A source address other than the server's 127.0.0.1.
-
-
-def create_certificate(directory, *names, now=NOW):
-    files = directory / "own.crt", directory / "own.key"
-    self_signed.ensure_certificate(*files, names, now)
-    return files
 
 
 @pytest.fixture

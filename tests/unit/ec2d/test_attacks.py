@@ -16,8 +16,7 @@ from ec2d.mapping import ids, key_pairs
 from ec2d.protocol.listing import apply_filters
 from tests.support.ec2_client import ec2_client, error_code
 from tests.support.orchestration_harness import OrchestrationHarness, call_service
-from tests.unit.ec2d.test_instances import launch, show
-from tests.unit.ec2d.test_tags import as_tags, create_network, tags_of
+from tests.unit.ec2d.ec2_resources import as_tags, create_network, launch, show, tags_of
 
 NEUTRON, SERVERS = "/network/v2.0", "/compute/v2.1/servers"
 

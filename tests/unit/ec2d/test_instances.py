@@ -10,24 +10,10 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from ec2d.mapping import ids
 from tests.support.compute_harness import IMAGE
 from tests.support.ec2_client import ec2_client, error_code
 from tests.support.orchestration_harness import OrchestrationHarness, call_service
-
-AMI = ids.AMI.ec2_id(IMAGE)
-LAUNCH = {"ImageId": AMI, "InstanceType": "t3.nano", "MinCount": 1, "MaxCount": 1}
-
-
-def launch(site: OrchestrationHarness, ec2: Any, **parameters: Any) -> str:
-    instance = ec2.run_instances(**LAUNCH | parameters)["Instances"][0]
-    assert instance["State"]["Name"] == "pending"
-    site.run_until_idle()
-    return str(instance["InstanceId"])
-
-
-def show(ec2: Any, instance_id: str) -> Any:
-    return ec2.describe_instances(InstanceIds=[instance_id])["Reservations"][0]["Instances"][0]
+from tests.unit.ec2d.ec2_resources import AMI, LAUNCH, launch, show
 
 
 def filters(values: dict[str, str]) -> list[dict[str, Any]]:

@@ -13,7 +13,7 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-from tests.unit.stackd.test_instance_updates import member_ids
+from tests.unit.stackd.templates import member_ids
 
 
 def test_versions_are_created_selected_and_deleted(site: OrchestrationHarness, ec2: Any) -> None:

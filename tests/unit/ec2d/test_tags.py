@@ -6,28 +6,10 @@ from typing import Any
 
 from core.sql import rows
 from ec2d.app import clean_up
-from ec2d.mapping import ids
 from ec2d.tables import record
 from tests.support.ec2_client import ec2_client, error_code
 from tests.support.orchestration_harness import OrchestrationHarness, call_service
-
-NETWORKS = "/network/v2.0/networks"
-
-
-def create_network(site: OrchestrationHarness, name: str = "") -> tuple[str, str]:
-    """Create a network through Neutron, and return its path and its EC2 ID."""
-    uuid = call_service(site, "POST", NETWORKS, {"network": {"name": name}})["network"]["id"]
-    return f"{NETWORKS}/{uuid}", ids.VPC.ec2_id(uuid)
-
-
-def as_tags(tags: dict[str, str]) -> list[dict[str, str]]:
-    return [{"Key": key, "Value": value} for key, value in tags.items()]
-
-
-def tags_of(ec2: Any, resource_id: str, **filters: str) -> dict[str, str]:
-    criteria = {"resource-id": resource_id, **filters}
-    response = ec2.describe_tags(Filters=[{"Name": k, "Values": [v]} for k, v in criteria.items()])
-    return {tag["Key"]: tag["Value"] for tag in response["Tags"]}
+from tests.unit.ec2d.ec2_resources import as_tags, create_network, tags_of
 
 
 def test_tags_are_stored_on_the_openstack_resource(site: OrchestrationHarness, ec2: Any) -> None:

@@ -10,13 +10,9 @@ import pytest
 
 from authd.credential.access_keys import get_key_holder, get_signer
 from tests.support.iam_harness import IamHarness, Key, document_of
+from tests.unit.iam.iam_resources import create_manager, error_code
 
 READ_POLICY = document_of(Action="s3:GetObject")
-
-
-def error_code(response: dict[str, Any]) -> str:
-    """Return the error code of a response, or "" on success."""
-    return str(response.get("Error", {}).get("Code", ""))
 
 
 def policies_of(site: IamHarness, key: Key) -> Any:
@@ -200,16 +196,6 @@ def test_accounts_are_isolated(site: IamHarness) -> None:
     site.user("ann", key=other)
     parameters = {"UserName": "ann", "PolicyArn": policy}
     assert error_code(site.aws("AttachUserPolicy", other, **parameters)) == "NoSuchEntity"
-
-
-def create_manager(site: IamHarness, name: str) -> Key:
-    """Create a project with a manager and return the manager's key."""
-    project, user = site.make("project", name=name)["id"], site.make("user", name=name)["id"]
-    roles = {role["name"]: role["id"] for role in site.admin("GET", "/v3/roles").body["roles"]}
-    site.admin("PUT", f"/v3/projects/{project}/users/{user}/roles/{roles['manager']}")
-    path = f"/v3/users/{user}/credentials/OS-EC2"
-    credential = site.admin("POST", path, {"tenant_id": project}).body["credential"]
-    return Key(credential["access"], credential["secret"])
 
 
 def test_deleting_a_project_deletes_its_users(site: IamHarness) -> None:

@@ -11,8 +11,8 @@ import pytest
 
 from core.errors import Unavailable
 from tests.support.iam_harness import IamHarness, Key
-from tests.unit.authd.test_identity_link import PUSH_TIMEOUT_S, FeedHarness, connected_feed
-from tests.unit.iam.test_sessions import create_role, key_of
+from tests.unit.authd.feed_harness import PUSH_TIMEOUT_S, FeedHarness, connected_feed
+from tests.unit.iam.iam_resources import create_role, key_of
 
 
 @pytest.fixture

@@ -10,28 +10,11 @@ from authd.accounts import sessions
 from authd.credential.access_keys import get_key_holder
 from proxy.access.condition import KEYS
 from tests.support.iam_harness import IamHarness, Key, document_of
-from tests.unit.iam.test_iam import create_manager, error_code
-
-
-def key_of(response: dict[str, Any]) -> Key:
-    """Return the temporary key in an STS response."""
-    credentials = response["Credentials"]
-    return Key(
-        credentials["AccessKeyId"], credentials["SecretAccessKey"], credentials["SessionToken"]
-    )
+from tests.unit.iam.iam_resources import create_manager, create_role, error_code, key_of
 
 
 def look_up_key(site: IamHarness, key: Key) -> Any:
     return site.run(get_key_holder(site.authority, key.access, key.token or ""))
-
-
-def create_role(site: IamHarness, trusted: str, key: Key | None = None, **more: Any) -> str:
-    """Create a role with read access and return its ARN."""
-    trust = document_of(Principal={"AWS": trusted}, Action="sts:AssumeRole")
-    response = site.aws("CreateRole", key, RoleName="r", AssumeRolePolicyDocument=trust, **more)
-    policy = document_of(Action="s3:GetObject")
-    site.aws("PutRolePolicy", key, RoleName="r", PolicyName="p", PolicyDocument=policy)
-    return str(response["Role"]["Arn"])
 
 
 def test_session_ends_with_its_parent_key(site: IamHarness) -> None:

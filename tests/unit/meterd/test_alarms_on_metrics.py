@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import datetime as dt
 import json
-from collections.abc import Sequence
 from typing import Any
 
 import pytest
 
 from tests.support.alarm_definitions import threshold
 from tests.support.telemetry_harness import TelemetryHarness
+from tests.unit.meterd.measurements import OTHER_RESOURCE, RESOURCE, create_measured_resource
 
-RESOURCE = "662e46f3-8c06-430c-8a9c-adcaedd1272c"
-OTHER_RESOURCE = "662e46f3-8c06-430c-8a9c-adcaedd1272d"
 SINGLE_RESOURCE = "gnocchi_resources_threshold"
 BY_RESOURCES = "gnocchi_aggregation_by_resources_threshold"
 BY_METRICS = "gnocchi_aggregation_by_metrics_threshold"
@@ -29,22 +26,6 @@ def metric(site: TelemetryHarness) -> str:
     policy["definition"] = [{"granularity": 60, "points": 60}]  # type: ignore[assignment]
     assert site.metric("POST", "/v1/archive_policy", policy, who="admin").status in {201, 409}
     return create_measured_resource(site, RESOURCE, (10, 60, 70))
-
-
-def create_measured_resource(site: TelemetryHarness, resource: str, values: Sequence[float]) -> str:
-    """Create a resource with one value per minute until now, and return its metric ID."""
-    site.metric("DELETE", f"/v1/resource/generic/{resource}")
-    resource_body = {"id": resource, "metrics": {"load": {"archive_policy_name": "load"}}}
-    reply = site.metric("POST", "/v1/resource/generic", resource_body)
-    assert reply.status == 201, reply
-    metric_id = str(reply.body["metrics"]["load"])
-    now = dt.datetime.fromtimestamp(site.env.wall_us() / 1e6, dt.UTC)
-    measures = [
-        {"timestamp": (now - dt.timedelta(minutes=ago)).isoformat(), "value": value}
-        for ago, value in enumerate(reversed(values))
-    ]
-    assert site.metric("POST", f"/v1/metric/{metric_id}/measures", measures).status == 202
-    return metric_id
 
 
 def rule_of(kind: str, metric_id: str, **more: Any) -> dict[str, Any]:

@@ -16,9 +16,9 @@ from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import resource, template_of
 from tests.support.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
-from tests.unit.meterd.test_collection import host_of
-from tests.unit.meterd.test_notifications import HIGH
-from tests.unit.stackd.test_instance_updates import member_ids
+from tests.unit.meterd.alarm_actions import HIGH
+from tests.unit.meterd.measurements import host_of
+from tests.unit.stackd.templates import member_ids
 
 GROUP = {"get_resource": "group"}
 MEMBER = "AWS::AutoScaling::Instance"

@@ -17,6 +17,7 @@ from meterd.collection.pollsters import Pollsters
 from meterd.settings import FILE
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import KEY, TelemetryHarness
+from tests.unit.meterd.measurements import host_of
 
 
 @pytest.fixture
@@ -26,11 +27,6 @@ def server(site: TelemetryHarness) -> Iterator[str]:
     yield booted["id"]
     site.call("DELETE", f"/servers/{booted['id']}")
     site.run_until_idle()
-
-
-def host_of(site: TelemetryHarness, server_id: str) -> str:
-    """Return the host that a server runs on."""
-    return str(site.show(server_id)["OS-EXT-SRV-ATTR:host"])
 
 
 def get_resource(

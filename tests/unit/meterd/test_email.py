@@ -21,7 +21,7 @@ from tests.support.alarm_definitions import metric_alarm
 from tests.support.smtp_server import PASSWORD, SmtpServer
 from tests.support.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
-from tests.unit.meterd.test_notifications import HIGH, failed_actions
+from tests.unit.meterd.alarm_actions import HIGH, failed_actions
 
 ACTION = "mailto:ops@example.org"
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import logging
 from collections.abc import Iterator
 from itertools import accumulate
@@ -19,8 +18,7 @@ from tests.support.orchestration_harness import resource, template_of
 from tests.support.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
 from tests.support.webhook import Webhook
-
-HIGH, LOW = (60, 70), (10, 20)
+from tests.unit.meterd.alarm_actions import HIGH, LOW, failed_actions
 
 
 @pytest.fixture
@@ -29,12 +27,6 @@ def webhook(site: TelemetryHarness) -> Iterator[Webhook]:
     server = Webhook(site.loop)
     yield server
     server.close()
-
-
-def failed_actions(site: TelemetryHarness, alarm: dict[str, Any]) -> list[Any]:
-    """Return the failed actions recorded in an alarm's history."""
-    history = site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}/history").body
-    return [json.loads(change["detail"]) for change in history if change["type"] == "action failed"]
 
 
 def test_webhook_is_notified_of_a_state_change(

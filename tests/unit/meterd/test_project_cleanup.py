@@ -15,12 +15,12 @@ from meterd.alarms.evaluator import Evaluator
 from tests.support.alarm_definitions import event_alarm, metric_alarm
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import TelemetryHarness
-from tests.unit.meterd.test_alarms_on_metrics import (
+from tests.unit.meterd.measurements import (
     OTHER_RESOURCE,
     RESOURCE,
     create_measured_resource,
+    remote_write_samples,
 )
-from tests.unit.meterd.test_series import remote_write_samples
 
 DEMO = PROJECTS["demo"]
 

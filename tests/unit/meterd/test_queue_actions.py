@@ -15,7 +15,7 @@ from tests.support.alarm_definitions import metric_alarm
 from tests.support.internal_queues import InternalQueues
 from tests.support.orchestration_harness import resource, template_of
 from tests.support.telemetry_harness import TelemetryHarness
-from tests.unit.meterd.test_notifications import HIGH, LOW, failed_actions
+from tests.unit.meterd.alarm_actions import HIGH, LOW, failed_actions
 
 OTHER_PROJECT = "f" * 32
 

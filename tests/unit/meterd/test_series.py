@@ -19,34 +19,12 @@ from meterd.prometheus.series import TenantScope
 from meterd.promql.errors import QueryError
 from tests.support.compute_harness import PROJECTS, InProcessLink
 from tests.support.databases import recorded_statements
-from tests.support.identity_harness import Reply
 from tests.support.remote_write import encode_series
 from tests.support.telemetry_harness import TelemetryHarness
+from tests.unit.meterd.measurements import get_prometheus, remote_write_samples
 
 UP = {"__name__": "up", "job": "web"}
 FORM = "application/x-www-form-urlencoded"
-
-
-def remote_write_samples(
-    site: TelemetryHarness, labels: dict[str, str], *values: float, who: str = "demo"
-) -> Reply:
-    """Write one sample per minute, with the last value at the current time."""
-    now_ms = site.meterd.now_us() // 1000
-    first = now_ms - 60_000 * (len(values) - 1)
-    samples = [(first + 60_000 * number, value) for number, value in enumerate(values)]
-    return site.call(
-        "POST",
-        "/api/v1/write",
-        raw=encode_series([(labels, samples)]),
-        prefix="/prometheus",
-        who=who,
-    )
-
-
-def get_prometheus(site: TelemetryHarness, path: str, who: str = "demo", **params: Any) -> Any:
-    """Return the `data` of a response, or its status and error message."""
-    reply = site.call("GET", f"/api/v1/{path}?{urlencode(params)}", prefix="/prometheus", who=who)
-    return reply.body["data"] if reply.status == 200 else (reply.status, reply.body["error"])
 
 
 def test_project_sees_only_its_own_series(site: TelemetryHarness) -> None:

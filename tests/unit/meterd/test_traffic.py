@@ -24,7 +24,7 @@ from store.record import Draft, ObjectName
 from tests.support.alarm_definitions import threshold
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import MeterLink, TelemetryHarness
-from tests.unit.meterd.test_series import get_prometheus
+from tests.unit.meterd.measurements import get_prometheus
 
 DEMO = PROJECTS["demo"]
 ACCOUNT = f"AUTH_{DEMO}"

@@ -33,7 +33,7 @@ from noded.server import NodeServer
 from noded.shared_keys import SharedKeys
 from ring.goal import Goal
 from ring.store import RingStore
-from tests.system.test_nodes import free_ports
+from tests.system.nodes import free_ports
 from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, create_primary
 
 pytestmark = pytest.mark.slow

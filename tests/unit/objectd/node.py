@@ -22,7 +22,7 @@ from ring.build import build
 from ring.epoch import Epoch
 from sim.disk import DiskState, SimDisk
 from tests.model import rings
-from tests.support.virtual_time import World
+from tests.support.virtual_time import World, run
 
 KEY = b"key of the installation"
 ADDRESS = "tcp:o0:7000"
@@ -136,3 +136,10 @@ class Node:
                 data[at + len(needle) // 2] ^= 1
                 return
         raise AssertionError("those bytes are not on the disk")
+
+
+def on_node(scenario, index=None):
+    async def main(world: World):
+        return await scenario(await Node(world, index).start())
+
+    return run(main)

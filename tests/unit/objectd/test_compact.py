@@ -17,10 +17,8 @@ from objectd.maintenance import compact
 from objectd.maintenance.compact import Candidate, choose_segment
 from objectd.rpc.ring import purge_partition
 from tests.support.virtual_time import World, run
-from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
-from tests.unit.objectd.test_server import on_node
-
-BIG = b"x" * MIB
+from tests.unit.objectd.compaction import BIG, drop, seal
+from tests.unit.objectd.node import RANGE, Node, ballot, body_parts, on_node
 
 
 @given(
@@ -53,18 +51,6 @@ def test_choose_picks_the_deadest_segment_that_fits(sizes, budget_bytes) -> None
         best.live_bytes * candidate.total_bytes <= candidate.live_bytes * best.total_bytes
         for candidate in eligible
     )
-
-
-async def seal(node: Node) -> None:
-    """Seal the active segment by writing a record to a new one."""
-    node.device.log.roll()
-    frame = await node.accept(b"seal", ballot(node.device.log.active), body_parts(1))
-    assert frame.status == wire.OK
-
-
-async def drop(node: Node, *blobs: bytes) -> None:
-    frame = await node.call(wire.DROP_BLOBS, wire.DropBlobs(list(blobs)))
-    assert frame.status == wire.OK
 
 
 def test_mostly_dead_segment_is_copied_out_and_removed() -> None:

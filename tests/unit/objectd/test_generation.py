@@ -11,9 +11,8 @@ import pytest
 from core.limits import MIB
 from objectd import maintenance_wire, wire
 from objectd.maintenance import compact
-from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
-from tests.unit.objectd.test_reclaim import seal
-from tests.unit.objectd.test_server import on_node
+from tests.unit.objectd.node import RANGE, Node, ballot, body_parts, on_node
+from tests.unit.objectd.reclamation import seal
 
 BLOB, OTHER = b"b" * 16, b"c" * 16
 LIVE_WITH_BLOBS = wire.LIVE | wire.HAS_BLOBS

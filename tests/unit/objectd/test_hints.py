@@ -10,9 +10,8 @@ from objectd import maintenance_wire, wire
 from objectd.log import hints
 from objectd.maintenance import compact, hint_files
 from objectd.maintenance.verify import verify_device
-from tests.unit.objectd.node import Node, ballot, body_parts
-from tests.unit.objectd.test_reclaim import RANGE, TOMBSTONE_PARTS, raise_floor, reclaim, seal
-from tests.unit.objectd.test_server import on_node
+from tests.unit.objectd.node import RANGE, Node, ballot, body_parts, on_node
+from tests.unit.objectd.reclamation import TOMBSTONE_PARTS, raise_floor, reclaim, seal
 
 
 async def fill(node: Node) -> None:

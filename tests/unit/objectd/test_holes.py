@@ -13,9 +13,8 @@ from objectd.maintenance import compact
 from objectd.maintenance.hole_punch import punch_dead_blobs
 from objectd.maintenance.scrub import Scrub
 from objectd.maintenance.verify import verify_device
-from tests.unit.objectd.node import Node, ballot, body_parts
-from tests.unit.objectd.test_compact import drop, seal
-from tests.unit.objectd.test_server import on_node
+from tests.unit.objectd.compaction import drop, seal
+from tests.unit.objectd.node import Node, ballot, body_parts, on_node
 
 COUNT = 80
 

@@ -8,37 +8,15 @@ from core.ballot import mark_on_all_replicas
 from core.limits import MIB
 from objectd import maintenance_wire, wire
 from objectd.maintenance import compact
-from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
-from tests.unit.objectd.test_server import on_node
+from tests.unit.objectd.node import RANGE, Node, ballot, body_parts, on_node
+from tests.unit.objectd.reclamation import TOMBSTONE_PARTS, raise_floor, reclaim, seal
 
-# Summary, an envelope around nil, and inline data.
-TOMBSTONE_PARTS = (b"", b"\x93\xc4\x00\x90\xc0", b"")
 BLOB = b"b" * 16
-
-
-async def seal(node: Node) -> None:
-    """Seal the active segment by writing a blob to a new one."""
-    node.device.log.roll()
-    assert await node.put_blob(b"%016d" % node.device.log.active, b"seal") == wire.OK
 
 
 async def write_tombstone(node: Node, name: bytes, clock: int) -> None:
     frame = await node.accept(name, ballot(clock), TOMBSTONE_PARTS, flags=wire.TOMBSTONE)
     assert frame.status == wire.OK
-
-
-async def raise_floor(node: Node, floor: bytes) -> int:
-    return (
-        await node.call(wire.FLOOR, maintenance_wire.Floor(RANGE, wire.ANY_CONFIG, floor))
-    ).status
-
-
-async def reclaim(node: Node, *names: tuple[bytes, bytes]) -> int:
-    frame = await node.call(
-        wire.RECLAIM, maintenance_wire.RowsCall(RANGE, wire.ANY_CONFIG, list(names))
-    )
-    assert frame.status == wire.OK
-    return maintenance_wire.decode_count(frame.body)
 
 
 async def tombstones(node: Node, upto: bytes = b"\xff" * 16) -> list[tuple[bytes, bytes]]:

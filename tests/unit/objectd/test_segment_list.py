@@ -20,9 +20,8 @@ from objectd.maintenance import compact
 from objectd.maintenance.scrub import Scrub
 from objectd.state import load_state
 from sim.disk import SimDisk
-from tests.unit.objectd.node import IDENTITY, Node, ballot, body_parts
-from tests.unit.objectd.test_compact import BIG, drop, seal
-from tests.unit.objectd.test_server import on_node
+from tests.unit.objectd.compaction import BIG, drop, seal
+from tests.unit.objectd.node import IDENTITY, Node, ballot, body_parts, on_node
 
 
 @pytest.mark.parametrize("power_loss", [True, False])

@@ -22,16 +22,7 @@ from objectd.index import rows
 from objectd.index.listing import SKIPS_MAX
 from objectd.index.memory import MemoryIndex
 from objectd.maintenance.verify import verify_device
-from tests.support.virtual_time import World, run
-from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
-
-
-def on_node(scenario, index=None):
-    async def main(world: World):
-        return await scenario(await Node(world, index).start())
-
-    return run(main)
-
+from tests.unit.objectd.node import RANGE, Node, ballot, body_parts, on_node
 
 # -- Registers ------------------------------------------------------------------------------------
 

@@ -23,7 +23,7 @@ from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
-from tests.unit.proxy.test_authorisation import CALLERS, HOST, OWN, make_identity
+from tests.unit.proxy.callers import CALLERS, HOST, OWN, make_identity
 from tests.unit.proxy_s3.signer import Signer
 
 BUCKET = "bkt"

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
+from tests.unit.proxy.callers import OWN
 from tests.unit.proxy.harness import (
     BOUNDARY_TYPE,
     TEMP_URL_KEY,
@@ -22,7 +23,6 @@ from tests.unit.proxy.harness import (
     tagging,
     temp_url_query,
 )
-from tests.unit.proxy.test_authorisation import OWN
 
 
 class Fixture(NamedTuple):

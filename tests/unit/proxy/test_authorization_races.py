@@ -13,8 +13,8 @@ import json
 import pytest
 
 from store.record import Draft
+from tests.unit.proxy.callers import OWN
 from tests.unit.proxy.harness import Harness, allow, deny, object_name, tagging
-from tests.unit.proxy.test_authorisation import OWN
 
 KEY = "dir/index.html"
 ETAG = "e" * 32  # The same for both objects, so that a manifest accepts either as its segment.

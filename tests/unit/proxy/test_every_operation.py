@@ -10,7 +10,7 @@ import pytest
 
 from proxy.access.principal import canonical_id
 from proxy.s3.route import OBJECT, OPERATIONS
-from tests.unit.proxy.test_authorisation import create_store, policy
+from tests.unit.proxy.callers import create_store, policy
 
 PARTNER = canonical_id("AUTH_partner")
 # Columns: the operation, the required policy actions, and the equivalent bucket or object ACL

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from proxy.access.principal import canonical_id
+from tests.unit.proxy.callers import OWN
 from tests.unit.proxy.harness import BOUNDARY_TYPE, allow, deny, form
-from tests.unit.proxy.test_authorisation import OWN
 
 PARTNER, THIRD = canonical_id("AUTH_partner"), canonical_id("AUTH_third")
 

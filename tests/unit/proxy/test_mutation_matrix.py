@@ -5,7 +5,6 @@ from __future__ import annotations
 import ast
 import asyncio
 import copy
-import json
 import sys
 from pathlib import Path
 
@@ -19,35 +18,15 @@ from proxy.swift import app as swift_app
 from store import object_lock
 from store.contract import Store
 from store.record import ListQuery
-from tests.unit.proxy.harness import TEMP_URL_KEY, Harness, deny, object_name
-from tests.unit.proxy.mutations import MUTATIONS, Fixture
-from tests.unit.proxy.test_authorisation import OWN
+from tests.unit.proxy.callers import OWN
+from tests.unit.proxy.harness import Harness, deny, object_name
+from tests.unit.proxy.mutation_setup import ORIGINAL, prepare
+from tests.unit.proxy.mutations import MUTATIONS
 
-ORIGINAL = b"original"
 VERSIONED = {"versioning": "enabled"}
 LOCKING = {**VERSIONED, object_lock.BUCKET: "{}"}
 REJECTED = {401, 403}
 each_mutation = pytest.mark.parametrize("name", MUTATIONS)
-
-
-def prepare(cloud: Harness, before=None, after=None, headers=None) -> Fixture:
-    """Store `k` with `headers`, setting bucket attributes `before` and `after` that."""
-    cloud.configure({"meta:temp-url-key": TEMP_URL_KEY, **(before or {})})
-    put_headers = {"x-amz-meta-a": "1", "x-amz-server-side-encryption": "AES256", **(headers or {})}
-    stored = cloud.s3("PUT", "bkt/k", put_headers, ORIGINAL)
-    manifest = json.dumps([{"path": "/bkt/k"}]).encode()
-    replies = [
-        stored,
-        cloud.s3("PUT", "src"),
-        cloud.swift("PUT", "src/a", body=b"source"),
-        cloud.swift("PUT", "src/expiring", {"x-delete-after": "60"}, b"source"),
-        cloud.swift("PUT", "src/manifest?multipart-manifest=put", body=manifest),
-    ]
-    assert all(reply.status < 300 for reply in replies), replies
-    upload = cloud.start_upload("k")
-    part = cloud.s3("PUT", f"{upload}&partNumber=1", body=b"part")
-    cloud.configure(after or {})
-    return Fixture(cloud, stored.headers.get("x-amz-version-id", "null"), upload, part)
 
 
 def advance_past_expiry(cloud: Harness) -> None:

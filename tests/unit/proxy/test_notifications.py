@@ -33,10 +33,10 @@ from store.versions import ATTRIBUTE as VERSIONING
 from store.versions import ENABLED
 from tests.support.internal_queues import REGION, InternalQueues
 from tests.support.queue_engine import create_queue
+from tests.unit.proxy.callers import NUMBERS, OWN
 from tests.unit.proxy.harness import Harness, Reply, allow, object_name, policy_document
+from tests.unit.proxy.mutation_setup import prepare
 from tests.unit.proxy.mutations import MUTATIONS, S3_OBJECTS, SWIFT
-from tests.unit.proxy.test_authorisation import NUMBERS, OWN
-from tests.unit.proxy.test_mutation_matrix import prepare
 
 QUEUE = f"arn:aws:sqs:{REGION}:{NUMBERS[OWN]}:events"
 TOPIC = f"arn:aws:sns:{REGION}:{NUMBERS[OWN]}:events"

@@ -12,7 +12,7 @@ from core.http.server import Request
 from proxy.caller import Identity
 from proxy.large_objects import DLO
 from store.record import Draft, ObjectName
-from tests.unit.proxy.test_authorisation import CALLERS, HOST, OWN, Store, create_store, policy
+from tests.unit.proxy.callers import CALLERS, HOST, OWN, Store, create_store, policy
 
 
 def send(store: Store, who: str, method: str, path: str, query: str = "", **headers: str) -> int:

@@ -13,8 +13,8 @@ from proxy.caller import AccessKey, IamAttributes
 from proxy.s3 import upload_cleanup, upload_journal
 from proxy.s3.upload_cleanup import abort_uploads_of
 from store.record import PARTS, ListQuery
+from tests.unit.proxy.callers import CALLERS, OWN
 from tests.unit.proxy.harness import BUCKET, Harness, allow, completion_body, policy_document
-from tests.unit.proxy.test_authorisation import CALLERS, OWN
 
 GRANT = upload_journal.GRANT_PREFIX + "run"
 

@@ -12,7 +12,7 @@ from ring.draft import Draft
 from store.rebalance.catchup import CatchUp
 from store.repair.throttle import Throttle
 from tests.support.local_cluster import LocalCluster
-from tests.unit.proxy_repair.test_repair import ACCOUNT, replicas_match, wait_for_all_replicas
+from tests.unit.proxy_repair.replicas import ACCOUNT, replicas_match, wait_for_all_replicas
 
 CONTAINER_COUNT = 10
 

@@ -4,41 +4,35 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import random
 import shutil
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 
 import pytest
 
 from objectd import maintenance_wire, wire
 from objectd.index import rows
-from store.cluster import Target
 from store.containers import OBJECTS
 from store.layout import layout_of
-from store.record import BodyDigest, Draft, ObjectName
+from store.record import ObjectName
 from store.repair.agent import PassResult, heal, run_repair_pass
 from store.repair.throttle import Throttle
 from tests.support.local_cluster import LocalCluster
+from tests.unit.proxy_repair.replicas import (
+    ACCOUNT,
+    CONTAINERS,
+    UNLIMITED_BYTES_S,
+    body_of,
+    create_containers,
+    draft,
+    drop,
+    pieces,
+    repair,
+    replicas_match,
+    wait_for_all_replicas,
+)
 
-ACCOUNT = "AUTH_repair"
-CONTAINERS = {"plain": "replicated-3", "coded": "erasure-2-1", "zfec": "zfec-2-1"}
 SIZES = (10, 5000, 20_000, 300_000, 5_000_000)
-UNLIMITED_BYTES_S = 1e12
-
-
-def body_of(container: str, size: int) -> bytes:
-    return random.Random(f"{container}/{size}").randbytes(size)
-
-
-async def pieces(body: bytes) -> AsyncIterator[bytes]:
-    for start in range(0, len(body), 100_000):
-        yield body[start : start + 100_000]
-
-
-def draft(digest: BodyDigest) -> Draft:
-    del digest
-    return Draft("application/octet-stream", {})
 
 
 async def store_all(cluster: LocalCluster, containers: Iterable[str] = CONTAINERS) -> None:
@@ -46,11 +40,6 @@ async def store_all(cluster: LocalCluster, containers: Iterable[str] = CONTAINER
         for size in SIZES:
             object_name = ObjectName(ACCOUNT, container, f"o{size}")
             await cluster.store.put_object(object_name, pieces(body_of(container, size)), draft)
-
-
-async def create_containers(cluster: LocalCluster) -> None:
-    for container, policy in CONTAINERS.items():
-        await cluster.store.create_container(ACCOUNT, container, policy=policy, change={})
 
 
 async def read_all(cluster: LocalCluster) -> None:
@@ -61,42 +50,8 @@ async def read_all(cluster: LocalCluster) -> None:
             assert hashlib.md5(b"".join(parts)).hexdigest() == stored.record.etag
 
 
-async def repair(cluster: LocalCluster) -> PassResult:
-    """Run repair passes until one is complete, and return the summed results.
-
-    A pass can be incomplete while links are still recovering from a restart.
-    """
-    registers = blobs = handoffs = 0
-    for _ in range(5):
-        assert await cluster.cluster.wait_up(5)
-        result = await run_repair_pass(cluster.cluster, cluster.store, Throttle(UNLIMITED_BYTES_S))
-        registers, blobs = registers + result.registers, blobs + result.blobs
-        handoffs += result.handoffs
-        if result.complete:
-            return PassResult(registers, blobs, handoffs, complete=True)
-    raise AssertionError("no pass was complete")
-
-
-def replicas_match(cluster: LocalCluster) -> bool:
-    devices = {number: server.devices[number] for number, server in cluster.servers.items()}
-    for range_id in {
-        stored_range for device in devices.values() for stored_range in device.ranges()
-    }:
-        replicas = cluster.epoch.primaries(cluster.epoch.partition(range_id), 3)
-        if len({devices[replica.id].stats(range_id).digest for replica in replicas}) != 1:
-            return False
-    return True
-
-
 def assert_replicas_match(cluster: LocalCluster) -> None:
     assert replicas_match(cluster)
-
-
-async def wait_for_all_replicas(cluster: LocalCluster) -> None:
-    """Wait for the third replica, because a write returns once a majority has it."""
-    async with asyncio.timeout(20):
-        while not replicas_match(cluster):
-            await asyncio.sleep(0.001)
 
 
 def run(root: Path, scenario: Callable[[LocalCluster], Awaitable[None]]) -> None:
@@ -255,11 +210,6 @@ def test_moved_fragment_is_copied_and_lost_fragment_is_rebuilt(
 
 def blob_read_count(cluster: LocalCluster) -> int:
     return sum(server.calls.get(wire.GET_BLOB, 0) for server in cluster.servers.values())
-
-
-async def drop(target: Target, blob: bytes, fragment: int) -> None:
-    head = wire.encode(maintenance_wire.DropPieces([(blob, fragment)]))
-    assert (await target.bulk.request(wire.DROP_PIECES, target.device, head)).status == wire.OK
 
 
 @pytest.mark.parametrize("container", CONTAINERS)

@@ -20,7 +20,7 @@ from store.repair.tables import fetch_all
 from store.repair.throttle import Throttle
 from store.repair.tracker import TableTracker
 from tests.support.local_cluster import LocalCluster
-from tests.unit.proxy_repair.test_repair import (
+from tests.unit.proxy_repair.replicas import (
     ACCOUNT,
     CONTAINERS,
     UNLIMITED_BYTES_S,

@@ -18,8 +18,8 @@ from proxy.s3.route import Target
 from proxy.s3.sigv4 import unsigned
 from tests.support.static_authenticator import StaticAuthenticator
 from tests.unit.proxy_s3.s3_harness import CREDENTIALS
+from tests.unit.proxy_s3.s3_requests import client_error
 from tests.unit.proxy_s3.signer import RawRequest
-from tests.unit.proxy_s3.test_object_api import client_error
 
 ALL_USERS = "http://acs.amazonaws.com/groups/global/AllUsers"
 OTHER = canonical_id("AUTH_other")

@@ -6,8 +6,8 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.unit.proxy_s3.s3_harness import Site
+from tests.unit.proxy_s3.s3_requests import client_error
 from tests.unit.proxy_s3.signer import RawRequest
-from tests.unit.proxy_s3.test_object_api import client_error
 
 
 def test_bucket_create_head_list_and_delete(s3, site):

@@ -9,9 +9,8 @@ import pytest
 
 from proxy.s3 import checksum
 from proxy.s3.checksum import ALGORITHMS
+from tests.unit.proxy_s3.s3_requests import BIG, Upload, client_error
 from tests.unit.proxy_s3.signer import MODES, SIGNED_TRAILER, UNSIGNED_TRAILER
-from tests.unit.proxy_s3.test_multipart_api import BIG, Upload
-from tests.unit.proxy_s3.test_object_api import client_error
 
 
 def digest(name: str, data: bytes) -> str:

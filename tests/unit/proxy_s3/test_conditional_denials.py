@@ -5,27 +5,14 @@ This covers headers, POST forms, presigned URLs, XML bodies, copies and websites
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
+from tests.unit.proxy_s3.post_forms import encode_form, outcome, post_form, signed_fields
+from tests.unit.proxy_s3.s3_requests import client_error, set_policy, statement
 from tests.unit.proxy_s3.signer import NONE, UNSIGNED
-from tests.unit.proxy_s3.test_object_api import client_error
-from tests.unit.proxy_s3.test_post_api import encode_form, outcome, post_form, signed_fields
 
 DENIED = ("AccessDenied", 403)
 TAGS = "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
-
-
-def statement(bucket, action, effect="Deny", principal="*", **condition):
-    resources = [f"arn:aws:s3:::{bucket}", f"arn:aws:s3:::{bucket}/*"]
-    base = {"Effect": effect, "Principal": principal, "Action": action, "Resource": resources}
-    return {**base, "Condition": condition} if condition else base
-
-
-def set_policy(s3, bucket, *statements):
-    text = json.dumps({"Version": "2012-10-17", "Statement": statements})
-    s3.put_bucket_policy(Bucket=bucket, Policy=text)
 
 
 def post(site, bucket, *fields):

@@ -10,7 +10,7 @@ from core.errors import PreconditionFailed
 from proxy.s3.copy import parse_copy_source
 from proxy.s3.errors import S3Error
 from tests.unit.proxy_s3.s3_harness import Site
-from tests.unit.proxy_s3.test_object_api import client_error
+from tests.unit.proxy_s3.s3_requests import client_error
 
 
 @pytest.fixture

@@ -14,12 +14,10 @@ from proxy.encryption.master_keys import FixedMasterKeys, StoredKeys
 from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
+from tests.unit.proxy_s3.post_forms import encode_form, post_form, signed_fields
 from tests.unit.proxy_s3.s3_harness import CREDENTIALS, POLICIES, Site
-from tests.unit.proxy_s3.test_conditional_denials import set_policy as put_policy
-from tests.unit.proxy_s3.test_conditional_denials import statement
-from tests.unit.proxy_s3.test_multipart_api import BIG
-from tests.unit.proxy_s3.test_object_api import client_error
-from tests.unit.proxy_s3.test_post_api import encode_form, post_form, signed_fields
+from tests.unit.proxy_s3.s3_requests import BIG, client_error, statement
+from tests.unit.proxy_s3.s3_requests import set_policy as put_policy
 
 KEY, OTHER = b"k" * 32, b"o" * 32
 HEADER = "x-amz-server-side-encryption"

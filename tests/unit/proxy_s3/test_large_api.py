@@ -8,25 +8,12 @@ import pytest
 
 from proxy import large_objects
 from proxy.large_objects import Segment, encode_manifest, etag_of
-from store.record import BodyDigest, Draft, ObjectName
+from store.record import Draft
 from tests.unit.proxy_s3.s3_harness import Site
-from tests.unit.proxy_s3.test_object_api import client_error
+from tests.unit.proxy_s3.s3_requests import client_error, store_object
 
 PARTS = [b"0123456789", b"abcdefghij" * 10, b"tail"]
 FULL_BODY = b"".join(PARTS)
-
-
-def store_object(site, bucket, name, body, draft):
-    async def pieces():
-        for piece in (body,):
-            yield piece
-
-    def finish(digest: BodyDigest) -> Draft:
-        del digest
-        return draft
-
-    where = ObjectName("AUTH_admin", bucket, name)
-    return site.run(site.store.put_object(where, pieces(), finish))
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import itertools
 
 import pytest
 
-from tests.unit.proxy_s3.test_object_api import client_error
+from tests.unit.proxy_s3.s3_requests import client_error
 
 KEYS = [
     "a", "a/1", "a/2", "a/b/3", "asdf+b", "b", "foo+1/bar", "foo/bar/xyzzy", "quux ab/thud", "z/",

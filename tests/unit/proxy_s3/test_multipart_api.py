@@ -8,44 +8,7 @@ import pytest
 
 from core.errors import Unavailable
 from store.record import PARTS, UPLOADS, ListQuery
-from tests.unit.proxy_s3.test_object_api import client_error
-
-MIB = 1024 * 1024
-BIG = b"a" * (5 * MIB)
-
-
-class Upload:
-    """Multipart upload in progress, driven through boto3."""
-
-    def __init__(self, s3, bucket, key="k", **options):
-        self.s3, self.where = s3, {"Bucket": bucket, "Key": key}
-        self.id = s3.create_multipart_upload(**self.where, **options)["UploadId"]
-        self.parts = {}
-
-    def put(self, number, body, **options):
-        response = self.s3.upload_part(
-            **self.where, UploadId=self.id, PartNumber=number, Body=body, **options
-        )
-        self.parts[number] = response["ETag"]
-        return response
-
-    @property
-    def list(self):
-        return [{"PartNumber": n, "ETag": etag} for n, etag in sorted(self.parts.items())]
-
-    def complete(self, parts=None, **options):
-        return self.s3.complete_multipart_upload(
-            **self.where,
-            UploadId=self.id,
-            MultipartUpload={"Parts": self.list if parts is None else parts},
-            **options,
-        )
-
-    def abort(self):
-        return self.s3.abort_multipart_upload(**self.where, UploadId=self.id)
-
-    def read(self):
-        return self.s3.get_object(**self.where)["Body"].read()
+from tests.unit.proxy_s3.s3_requests import BIG, MIB, Upload, client_error
 
 
 def record_names(site, bucket, space):

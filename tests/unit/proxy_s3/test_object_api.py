@@ -11,13 +11,7 @@ from botocore.exceptions import ClientError
 
 from store.record import ObjectName
 from tests.unit.proxy_s3.s3_harness import CREDENTIALS
-
-
-def client_error(call, **options) -> tuple[str, int]:
-    with pytest.raises(ClientError) as caught:
-        call(**options)
-    response = caught.value.response
-    return response["Error"]["Code"], response["ResponseMetadata"]["HTTPStatusCode"]
+from tests.unit.proxy_s3.s3_requests import client_error
 
 
 def test_object_round_trips_with_its_headers_and_metadata(s3, bucket):

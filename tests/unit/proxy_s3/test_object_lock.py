@@ -12,8 +12,7 @@ from proxy.s3.errors import S3Error
 from proxy.s3.xml import parse
 from store.object_lock import BucketLock
 from store.record import Draft
-from tests.unit.proxy_s3.test_large_api import store_object
-from tests.unit.proxy_s3.test_object_api import client_error
+from tests.unit.proxy_s3.s3_requests import client_error, store_object
 
 LATER = datetime(2090, 1, 1, tzinfo=UTC)
 EARLIER = LATER - timedelta(days=1)

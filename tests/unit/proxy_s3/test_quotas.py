@@ -11,10 +11,10 @@ from core.real import RealEnv
 from proxy.quota import Quotas
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES
+from tests.unit.proxy_s3.post_forms import encode_form, post_form, signed_fields
 from tests.unit.proxy_s3.s3_harness import CREDENTIALS, Site
+from tests.unit.proxy_s3.s3_requests import BIG
 from tests.unit.proxy_s3.signer import UNSIGNED
-from tests.unit.proxy_s3.test_multipart_api import BIG
-from tests.unit.proxy_s3.test_post_api import encode_form, post_form, signed_fields
 
 ACCOUNT = CREDENTIALS.account
 

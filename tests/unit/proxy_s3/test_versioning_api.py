@@ -6,7 +6,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.unit.proxy_s3.s3_harness import CREDENTIALS
-from tests.unit.proxy_s3.test_object_api import client_error
+from tests.unit.proxy_s3.s3_requests import client_error
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from store import container_cache, container_pins
 from store.record import Draft, ListQuery
 from store.round import mark_slow
 from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud
-from tests.unit.proxy_store.test_containers import result_or_error
+from tests.unit.proxy_store.store_operations import result_or_error
 
 CHANGES = {
     "update": lambda store: store.update_container(A, C, {"any": "new"}),

@@ -13,14 +13,7 @@ from store.purge import DELETED_RANGE
 from store.record import UPLOADS, Draft, ListQuery, ObjectName
 from store.register_types import Decide, MutationResult, Register
 from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud, pieces
-
-
-async def result_or_error(operation) -> object:
-    """Await an operation and return its result or its RingstackError."""
-    try:
-        return await operation
-    except RingstackError as error:
-        return error
+from tests.unit.proxy_store.store_operations import result_or_error
 
 
 @pytest.mark.parametrize("size", [10, 20_000])

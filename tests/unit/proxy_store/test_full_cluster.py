@@ -8,28 +8,13 @@ import contextlib
 import pytest
 
 from core.errors import Full
-from core.limits import STRIPE_BYTES
 from objectd.device import FULL_RESERVE_BYTES
 from proxy import expirer
 from store.capacity import LOW_SPACE_DELAY_S
-from store.cluster_store import ClusterStore
 from store.reaper import DELAY_S
 from store.record import ListQuery
 from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud
-
-BODY = bytes(2 * STRIPE_BYTES)
-
-
-def piece_count(cloud: Cloud) -> int:
-    """Count the pieces on all devices."""
-    return sum(node.device().blob_count for node in cloud.cluster.nodes)
-
-
-def store_with_real_delays(cloud: Cloud, proxy: int) -> ClusterStore:
-    """Return a store with the production reap delays."""
-    links = cloud.cluster.proxies[proxy]._links
-    assert links is not None
-    return ClusterStore(links)
+from tests.unit.proxy_store.store_operations import BODY, piece_count, store_with_real_delays
 
 
 @pytest.mark.parametrize("full", [False, True])

@@ -13,12 +13,12 @@ import pytest
 
 from core.errors import Full, NotFound, Refused
 from objectd.device import FULL_RESERVE_BYTES
-from proxy import expirer
 from store import object_lock, versions
 from store.names import PART_CHECK_S
 from store.propose import QuorumValue
 from store.record import VERSIONS, Draft, ListQuery, ObjectName, ObjectRecord, StoredObject
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
+from tests.unit.proxy_store.store_operations import expire
 
 K = object_name("o")
 LONG_METADATA = {f"meta:{number}": "y" * 600 for number in range(12)}
@@ -38,13 +38,6 @@ async def set_versioning(cloud: Cloud, state: str = "enabled") -> None:
 
 async def read_body(cloud: Cloud, stored: StoredObject) -> bytes:
     return b"".join([bytes(piece) async for piece in cloud.store.read(stored)])
-
-
-async def expire(cloud: Cloud, later_s: int = 0) -> None:
-    links = cloud.cluster.proxies[0]._links
-    assert links is not None
-    for target in links.targets:
-        await expirer.expire_device(links, cloud.store, target, now_s(cloud) + later_s)
 
 
 def test_long_version_survives_its_expiry_time() -> None:

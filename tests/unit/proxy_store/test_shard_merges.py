@@ -19,7 +19,7 @@ from store.record import Draft, ListQuery
 from store.shards import PARENTS_MAX, TOMBSTONES_MAX, ShardLimits
 from store.versions import ATTRIBUTE, ENABLED
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
-from tests.unit.proxy_store.test_shards import shard_count
+from tests.unit.proxy_store.store_operations import shard_count
 
 SMALL = ShardLimits(rows=4, lease_s=3.0)
 NAMES = [f"log/{number:04}" for number in range(40)]

@@ -20,15 +20,12 @@ from store.record import PARTS, UPLOADS, Draft, ListQuery
 from store.shards import ShardLimits
 from store.versions import ATTRIBUTE, ENABLED
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
+from tests.unit.proxy_store.store_operations import shard_count
 
 SMALL = ShardLimits(rows=4, lease_s=3.0)
 LONG = "a/" + "x" * 600
 NAMES = ["".join(parts) for size in (1, 2, 3) for parts in itertools.product("a/é", repeat=size)]
 NAMES += [LONG + suffix for suffix in ("1", "2", "/3", "4", "5", "6")]
-
-
-async def shard_count(cloud: Cloud) -> int:
-    return len(shards.shards_of(await cloud.store.get_container(A, C)))
 
 
 def test_every_listing_equals_that_of_an_unsplit_container() -> None:

@@ -18,7 +18,7 @@ from store.record import VERSIONS, Draft, ListQuery, ObjectRecord
 from store.repair.throttle import Throttle
 from store.sweep.orphans import OrphanSweep
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
-from tests.unit.proxy_store.test_retained_versions import expire
+from tests.unit.proxy_store.store_operations import expire
 
 KEYS = ("a", "b")
 WRITES = ("put",) * 6 + ("copy",) * 4 + ("compose",) * 2

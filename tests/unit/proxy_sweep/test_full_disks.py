@@ -13,7 +13,7 @@ from objectd.device import FULL_RESERVE_BYTES
 from store.record import Draft
 from store.sweep import agent
 from tests.unit.proxy_store.cloud import Cloud, object_name, on_cloud
-from tests.unit.proxy_store.test_full_cluster import BODY, piece_count, store_with_real_delays
+from tests.unit.proxy_store.store_operations import BODY, piece_count, store_with_real_delays
 
 PROMPT_S = 80
 SLOW_S = 200

@@ -23,7 +23,7 @@ from store.record import Draft, ObjectName, ObjectRecord
 from store.repair.throttle import Throttle
 from store.sweep.orphans import OrphanSweep, SweepResult
 from tests.support.local_cluster import LocalCluster
-from tests.unit.proxy_repair.test_repair import create_containers, draft, pieces, repair
+from tests.unit.proxy_repair.replicas import create_containers, draft, pieces, repair
 
 ACCOUNT = "AUTH_repair"
 BODY = bytes(range(256)) * 80

@@ -16,7 +16,7 @@ from store.record import ObjectName
 from store.repair.throttle import Throttle
 from store.sweep.tombstones import MAX_BALLOT, ReclaimResult, TombstoneSweep
 from tests.support.local_cluster import LocalCluster
-from tests.unit.proxy_repair.test_repair import create_containers, draft, pieces, repair
+from tests.unit.proxy_repair.replicas import create_containers, draft, pieces, repair
 
 ACCOUNT = "AUTH_repair"
 ANY_AGE_US = -60_000_000  # A negative age also selects new tombstones.

@@ -29,7 +29,7 @@ from queued.sqs import wire as sqs_wire
 from queued.storage.project import READ_BYTES_PER_S
 from tests.support import virtual_time
 from tests.support.queue_engine import create_queue, receive, send
-from tests.unit.queued.test_zaqar import CLIENT, QUEUE, Site, caller
+from tests.unit.queued.zaqar_harness import CLIENT, QUEUE, Site, caller
 
 OWNER_ACCOUNT, OTHER_ACCOUNT = "1" * 12, "2" * 12
 TOPIC = f"arn:aws:sns:here:{OWNER_ACCOUNT}:t"

@@ -10,13 +10,10 @@ import pytest
 
 from queued.delivery import slots
 from queued.delivery.outbox import LEASE_S
-from queued.engine import queues, subscriptions
-from queued.engine.messages import Outgoing
-from queued.engine.payload import Payload, encode_payload
-from queued.engine.records import Subscription
+from queued.engine import subscriptions
 from tests.support import sns_site, virtual_time
+from tests.unit.queued.subscriptions import URL, post, subscribe_to_queue
 
-URL = "http://example.com/hook"
 site = sns_site.site
 
 
@@ -27,18 +24,6 @@ def topic(site) -> str:
 
 def gaps_s(site) -> list[int]:
     return [round(b.time_s - a.time_s) for a, b in itertools.pairwise(site.posted)]
-
-
-def subscribe_to_queue(site, name: str, endpoint: str, **options) -> None:
-    source, scheme = subscriptions.queue_source(name), endpoint.partition(":")[0]
-    attributes = {"options": json.dumps(options)}
-    record = Subscription(source, "", scheme, endpoint, confirmed=True, attributes=attributes)
-    site.transact(lambda t: subscriptions.create(t, record, fifo=name.endswith(".fifo")))
-
-
-def post(site, name: str, body: object, **options) -> None:
-    outgoing = Outgoing(encode_payload(Payload(json.dumps(body), is_json=True)), **options)
-    site.transact(lambda t: subscriptions.post(t, queues.get(t, name), outgoing))
 
 
 def trust(name: str) -> str:

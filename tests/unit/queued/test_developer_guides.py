@@ -10,7 +10,7 @@ from botocore.exceptions import ClientError
 
 from queued.engine.messages import REMOVALS_MAX
 from tests.support import queue_engine, sns_site
-from tests.unit.queued.test_sqs import bodies, in_both_protocols, redrive_policy
+from tests.unit.queued.sqs_requests import bodies, in_both_protocols, redrive_policy
 
 site = sns_site.site
 

@@ -10,34 +10,14 @@ import pytest
 
 from core.errors import Corrupt, NotFound, OverQuota, Refused, UnknownOutcome
 from queued.engine import identifiers, messages, queues
-from queued.storage.compaction import Compactor
 from queued.throttle import Throttled
-from tests.support import virtual_time
-from tests.support.queue_engine import QueueRing, bodies, create_queue, delete, receive, send
+from tests.support.queue_engine import bodies, create_queue, delete, receive, send
+from tests.unit.queued.simulation import compact, simulated
 from volume.shared_log import entry_name
-
-
-def simulated(test):
-    """Run a test in virtual time, and pass it a `QueueRing` and a project on that ring."""
-
-    async def start(world):
-        ring = QueueRing(world.env())
-        await test(ring, ring.daemon().project("p"))
-
-    def wrapper():
-        virtual_time.run(start)
-
-    return wrapper
 
 
 def counts(project, name):
     return project.run(lambda t: messages.counts(t, queues.get(t, name)))
-
-
-async def compact(project, passes=4):
-    compactor = Compactor(project)
-    for _ in range(passes):
-        await compactor.run_pass(force_checkpoint=True)
 
 
 @simulated

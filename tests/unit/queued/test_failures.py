@@ -12,8 +12,8 @@ from queued.engine import subscriptions
 from queued.engine.records import Subscription
 from tests.support import sns_site
 from tests.support.queue_engine import bodies, create_queue, receive, send
-from tests.unit.queued.test_delivery import URL, post, subscribe_to_queue
-from tests.unit.queued.test_engine import compact, simulated
+from tests.unit.queued.simulation import compact, simulated
+from tests.unit.queued.subscriptions import URL, post, subscribe_to_queue
 from volume.shared_log import entry_name
 
 site = sns_site.site

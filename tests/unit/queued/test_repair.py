@@ -19,7 +19,7 @@ from queued.peers import Peers
 from queued.repair import check, repair
 from queued.server import QueueServer
 from tests.support.queue_engine import bodies, create_queue, delete, receive, send
-from tests.unit.queued.test_engine import compact, simulated
+from tests.unit.queued.simulation import compact, simulated
 from volume.shared_log import MANIFEST, entry_name
 
 

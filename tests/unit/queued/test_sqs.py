@@ -8,7 +8,6 @@ import json
 import re
 from pathlib import Path
 
-import pytest
 from botocore.auth import SigV4Auth, SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
@@ -22,7 +21,6 @@ from queued.engine.payload import Attribute
 from queued.sqs.api import OPERATIONS
 from tests.support import virtual_time
 from tests.support.sqs_harness import (
-    ACCOUNTS,
     HOST,
     SECRET,
     SqsClient,
@@ -30,37 +28,21 @@ from tests.support.sqs_harness import (
     received,
     service_model,
 )
+from tests.unit.queued.sqs_requests import (
+    ARN,
+    OTHER,
+    OWNER,
+    bodies,
+    in_both_protocols,
+    redrive_policy,
+)
 
-OWNER, OTHER = ACCOUNTS["own"], ACCOUNTS["other"]
-ARN = f"arn:aws:sqs:local:{OWNER}:"
 INVALID, DENIED, ABSENT = "InvalidParameterValue", "AccessDenied", "NonExistentQueue"
-
-
-def in_both_protocols(test):
-    """Run a test in virtual time, and pass it a site and a client of the project "own"."""
-
-    @pytest.mark.parametrize("protocol", ["json", "query"])
-    def wrapper(protocol):
-        async def start(world):
-            site = SqsSite(world.env(), protocol)
-            await test(site, site.client())
-
-        virtual_time.run(start)
-
-    return wrapper
 
 
 def policy(*statements):
     defaults = {"Effect": "Allow", "Action": "sqs:SendMessage", "Resource": "*"}
     return json.dumps({"Version": "2012-10-17", "Statement": [defaults | s for s in statements]})
-
-
-def redrive_policy(name, count=1):
-    return json.dumps({"deadLetterTargetArn": ARN + name, "maxReceiveCount": count})
-
-
-def bodies(messages):
-    return [message["Body"] for message in messages]
 
 
 def test_every_operation_and_parameter_of_botocore_is_built_and_documented():

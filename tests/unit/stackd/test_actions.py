@@ -9,13 +9,7 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-
-
-def run_action(site: OrchestrationHarness, action: str, name: str = "one") -> str:
-    """Run an action and return the stack's resulting status."""
-    reply = site.stack("POST", f"{site.path(name)}/actions", {action: None})
-    assert reply.status == 200, reply
-    return str(site.made(name)["stack_status"])
+from tests.unit.stackd.stack_operations import run_action
 
 
 def test_servers_are_suspended_and_resumed(site: OrchestrationHarness) -> None:

@@ -15,23 +15,25 @@ from tests.support.orchestration_harness import (
     slow_resource,
     template_of,
 )
-from tests.unit.stackd import test_deployments
-from tests.unit.stackd.test_actions import run_action
-from tests.unit.stackd.test_restoration import cancel, server_state, volume_ids
-from tests.unit.stackd.test_rollback_restores import (
-    disk_template,
-    nested_stack,
-    root_and_nested,
-    start_update,
-)
-from tests.unit.stackd.test_snapshots import (
+from tests.unit.stackd.deployments import deployment_template, start_deployment
+from tests.unit.stackd.snapshots import (
     DISK,
     SERVER,
-    _disk_ids,
-    _read_volumes,
-    _take_snapshot,
-    _write_volumes,
+    disk_ids,
+    read_volumes,
+    take_snapshot,
+    write_volumes,
 )
+from tests.unit.stackd.stack_operations import (
+    cancel,
+    nested_stack,
+    root_and_nested,
+    run_action,
+    server_state,
+    start_update,
+    volume_ids,
+)
+from tests.unit.stackd.templates import disk_template
 
 CANCEL_ACTIONS = ("cancel_update", "cancel_without_rollback")
 OTHER_TEMPLATE: dict[str, Any] = {"Resources": {"a": {"Type": "OS::Heat::None"}}}
@@ -93,12 +95,12 @@ def test_cancelled_action_leaves_resources_healthy(
 def test_unhealthy_mark_cleared_by_check_does_not_return(site: OrchestrationHarness) -> None:
     template = template_of(it=nested_stack(disk=DISK, waits=slow_resource(5, action="check")))
     site.make(template)
-    contents = _write_volumes(site, "used")
+    contents = write_volumes(site, "used")
     site.stack("PATCH", f"{site.path()}/resources/it", {"mark_unhealthy": True})
     assert run_action(site, "check") == "CHECK_COMPLETE"
     start_action(site, "check")
     cancel_action(site, "check")
-    assert (site.change(template)["stack_status"], _read_volumes(site)) == (
+    assert (site.change(template)["stack_status"], read_volumes(site)) == (
         "UPDATE_COMPLETE",
         contents,
     )
@@ -122,8 +124,8 @@ def test_next_action_waits_for_operation_still_running_in_service(
 def test_cancelled_wait_for_guest_does_not_fail_the_deployment(
     site: OrchestrationHarness, then: str
 ) -> None:
-    template = test_deployments.template(actions=["CREATE", "SUSPEND"])
-    test_deployments.start_deployment(site, template).answer(result="a")
+    template = deployment_template(actions=["CREATE", "SUSPEND"])
+    start_deployment(site, template).answer(result="a")
     site.finish()
     start_action(site, "suspend")
     cancel_action(site, "suspend")
@@ -138,7 +140,7 @@ def test_cancelled_delete_keeps_remaining_resources(site: OrchestrationHarness, 
         it=nested_stack(disk=DISK, waits=slow), other=resource("OS::Neutron::Net")
     )
     site.make(template)
-    contents = _write_volumes(site, "used")
+    contents = write_volumes(site, "used")
     start_action(site, "delete")
     cancel_action(site, "delete")
     site.advance_clock(10)
@@ -147,7 +149,7 @@ def test_cancelled_delete_keeps_remaining_resources(site: OrchestrationHarness, 
         assert "Error" in site.aws(
             "UpdateStack", StackName="one", TemplateBody=json.dumps(OTHER_TEMPLATE)
         )
-        assert (site.change(template)["stack_status"], _read_volumes(site)) == (
+        assert (site.change(template)["stack_status"], read_volumes(site)) == (
             "UPDATE_COMPLETE",
             contents,
         )
@@ -158,7 +160,7 @@ def test_cancelled_delete_keeps_remaining_resources(site: OrchestrationHarness, 
 def test_update_completes_a_cancelled_rollback(site: OrchestrationHarness, is_within: bool) -> None:
     template = disk_template(0, is_within, waits=slow_resource(5, action="update", value="a"))
     site.make(template)
-    contents, disks = _write_volumes(site, "used"), _disk_ids(site)
+    contents, disks = write_volumes(site, "used"), disk_ids(site)
     start_update(
         site, disk_template(1, is_within, waits=slow_resource(5, action="update", value="b"))
     )
@@ -167,7 +169,7 @@ def test_update_completes_a_cancelled_rollback(site: OrchestrationHarness, is_wi
     assert "Error" in site.aws("CancelUpdateStack", StackName="one")
     cancel_action(site, "rollback")
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
-    assert (_read_volumes(site), volume_ids(site)) == (contents, disks)
+    assert (read_volumes(site), volume_ids(site)) == (contents, disks)
 
 
 @root_and_nested
@@ -175,15 +177,15 @@ def test_update_completes_a_cancelled_adoption(site: OrchestrationHarness, is_wi
     """Resources not yet adopted cannot be snapshotted and are adopted later."""
     template = disk_template(0, is_within)
     site.make(template)
-    contents, disks = _write_volumes(site, "used"), _disk_ids(site)
+    contents, disks = write_volumes(site, "used"), disk_ids(site)
     abandon_data = json.dumps(site.stack("DELETE", f"{site.path()}/abandon").body)
     site.advance_clock(1)
     site.stack("POST", "/stacks", {"stack_name": "one", "adopt_stack_data": abandon_data})
     assert cancel(site, "cancel_update") == "ADOPT_FAILED"
     assert run_action(site, "check") == "CHECK_FAILED"
-    _take_snapshot(site, "first", "FAILED")
+    take_snapshot(site, "first", "FAILED")
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
-    assert (_read_volumes(site), volume_ids(site)) == (contents, disks)
+    assert (read_volumes(site), volume_ids(site)) == (contents, disks)
 
 
 def test_just_deleted_nested_stack_is_recreated(site: OrchestrationHarness) -> None:
@@ -205,7 +207,7 @@ def test_volume_whose_deletion_was_rejected_is_kept(
     site: OrchestrationHarness, is_within: bool
 ) -> None:
     site.make(disk_template(0, is_within))
-    contents, (disk,) = _write_volumes(site, "used"), _disk_ids(site)
+    contents, (disk,) = write_volumes(site, "used"), disk_ids(site)
     response = site.call(
         "POST", "/snapshots", {"snapshot": {"volume_id": disk}}, prefix="/volume/v3"
     )
@@ -214,7 +216,7 @@ def test_volume_whose_deletion_was_rejected_is_kept(
     site.call("DELETE", f"/snapshots/{response.body['snapshot']['id']}", prefix="/volume/v3")
     site.run_until_idle()
     status = site.change(disk_template(0, is_within))["stack_status"]
-    assert (status, _read_volumes(site)) == ("UPDATE_COMPLETE", contents)
+    assert (status, read_volumes(site)) == ("UPDATE_COMPLETE", contents)
 
 
 @pytest.mark.parametrize("action", ["suspend", "resume"])
@@ -228,10 +230,10 @@ def test_action_fails_if_it_skips_a_failed_resource(
 
 def test_resource_deleted_after_failed_update_is_recreated(site: OrchestrationHarness) -> None:
     site.make(template_of(disk=DISK))
-    (disk,) = _disk_ids(site)
+    (disk,) = disk_ids(site)
     too_large = template_of(disk=resource(DISK["type"], size=100_000))
     assert site.change(too_large)["stack_status"] == "UPDATE_FAILED"
     assert site.call("DELETE", f"/volumes/{disk}", prefix="/volume/v3").status == 202
     site.run_until_idle()
     assert site.change(template_of(disk=DISK))["stack_status"] == "UPDATE_COMPLETE"
-    assert _disk_ids(site) - {disk}
+    assert disk_ids(site) - {disk}

@@ -11,20 +11,19 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-from tests.unit.stackd.test_restoration import volume_ids
-from tests.unit.stackd.test_rollback_restores import disk_template, nested_stack
-from tests.unit.stackd.test_schemas import completed_ids, server
-from tests.unit.stackd.test_snapshots import DISK, _read_volumes, _write_volumes
+from tests.unit.stackd.snapshots import DISK, read_volumes, write_volumes
+from tests.unit.stackd.stack_operations import completed_ids, nested_stack, volume_ids
+from tests.unit.stackd.templates import disk_template, server
 
 
 def test_returning_to_the_old_template_reinstates_the_volume(site: OrchestrationHarness) -> None:
     site.make(disk_template(0, is_within=True))
-    contents, volumes = _write_volumes(site, "used"), volume_ids(site)
+    contents, volumes = write_volumes(site, "used"), volume_ids(site)
     failing = disk_template(2, is_within=True)
     failing["resources"]["bad"] = heat_test_resource("it", fail=True)
     assert site.change(failing)["stack_status"] == "UPDATE_FAILED"
     assert site.change(disk_template(0, is_within=True))["stack_status"] == "UPDATE_COMPLETE"
-    assert (_read_volumes(site), volume_ids(site)) == (contents, volumes)
+    assert (read_volumes(site), volume_ids(site)) == (contents, volumes)
 
 
 def test_rollback_restores_a_member_named_in_a_removal_policy(site: OrchestrationHarness) -> None:
@@ -32,11 +31,11 @@ def test_rollback_restores_a_member_named_in_a_removal_policy(site: Orchestratio
         return resource("OS::Heat::ResourceGroup", count=2, resource_def=DISK, **more)
 
     site.make(template_of(group=group()), disable_rollback=False)
-    contents, volumes = _write_volumes(site, "used"), volume_ids(site)
+    contents, volumes = write_volumes(site, "used"), volume_ids(site)
     smaller = group(removal_policies=[{"resource_list": ["0"]}])
     failing = template_of(group=smaller, bad=heat_test_resource("group", fail=True))
     assert site.change(failing)["stack_status"] == "ROLLBACK_COMPLETE"
-    assert (_read_volumes(site), volume_ids(site)) == (contents, volumes)
+    assert (read_volumes(site), volume_ids(site)) == (contents, volumes)
 
 
 def test_rollback_is_rejected_once_a_volume_is_being_deleted(site: OrchestrationHarness) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime as dt
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,13 +9,9 @@ from typing import Any
 
 import msgspec
 import pytest
-from botocore.auth import SigV4Auth
-from botocore.awsrequest import AWSRequest
-from botocore.credentials import Credentials
 
 from core.api.query_protocol import QueryFault, fields, nested
 from core.auth.identity import Identity
-from core.http.server import Request
 from ec2d.mapping.instance_types import matching_flavor
 from stackd.cloudformation.api import CloudFormation
 from stackd.fault import TemplateFault
@@ -25,6 +20,7 @@ from stackd.template.hot import load_document
 from stackd.template.resolver import UNKNOWN
 from tests.support.compute_harness import IMAGE, PROJECTS
 from tests.support.orchestration_harness import OrchestrationHarness, store_template
+from tests.unit.stackd.signed_requests import send_signed
 
 PSEUDO_PARAMETERS = {"OS::stack_name": "s", "OS::stack_id": "i", "OS::project_id": "p"}
 ONE_RESOURCE = {"One": {"Type": "OS::Heat::TestResource"}}
@@ -460,33 +456,6 @@ def test_query_parameters_are_parsed_into_objects(text: str, answer: dict[str, A
 def test_malformed_query_parameters_are_rejected(text: str) -> None:
     with pytest.raises(QueryFault):
         nested(fields(text))
-
-
-class FixedClockSigner(SigV4Auth):
-    """Botocore's SigV4 signer, using the harness's clock."""
-
-    def add_auth(self, request: AWSRequest) -> None:
-        self._modify_request_before_signing(request)
-        text = self.string_to_sign(request, self.canonical_request(request))
-        self._inject_signature_to_request(request, self.signature(text, request))
-
-
-def send_signed(
-    site: OrchestrationHarness, access: str, secret: str, body: bytes, query: str = ""
-) -> int:
-    """Send a request signed by botocore and return the response status."""
-    url = "http://cloud.test:5000/cloudformation/"
-    aws_request = AWSRequest("POST", url, {"Host": "cloud.test:5000"}, body)
-    after = dt.datetime.fromtimestamp(site.env.wall_us() // 1_000_000, dt.UTC)
-    aws_request.context["timestamp"] = after.strftime("%Y%m%dT%H%M%SZ")
-    FixedClockSigner(Credentials(access, secret), "cloudformation", "here").add_auth(aws_request)
-    headers = {
-        name.lower().encode(): str(value).encode() for name, value in aws_request.headers.items()
-    }
-    request = Request("POST", "/cloudformation/", query, headers)
-    request.body.feed(body)
-    request.body.finish()
-    return site.run(site.apps["/cloudformation"].handle(request)).status
 
 
 def test_sigv4_signature_grants_the_same_access_as_a_token(site: OrchestrationHarness) -> None:

@@ -13,7 +13,7 @@ from ec2d.instance_metadata import PRINCIPAL
 from ec2d.mapping.ids import INSTANCE
 from tests.support.compute_harness import IMAGE, PROJECTS
 from tests.support.orchestration_harness import OrchestrationHarness
-from tests.unit.stackd.test_cloudformation import send_signed
+from tests.unit.stackd.signed_requests import send_signed
 
 WAIT = "AWS::CloudFormation::WaitCondition"
 LAUNCH = {"ImageId": IMAGE, "InstanceType": "f1"}

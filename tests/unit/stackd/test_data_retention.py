@@ -24,7 +24,7 @@ from tests.support.orchestration_harness import (
     slow_resource,
     template_of,
 )
-from tests.unit.stackd.test_snapshots import _swap_volume_data
+from tests.unit.stackd.snapshots import swap_volume_data
 
 SOURCES: tuple[dict[str, str], ...] = ({}, {"availability_zone": "nova"}, {"image": IMAGE})
 CANCELLATIONS = ("cancel_update", "cancel_without_rollback")
@@ -113,10 +113,10 @@ class Model:
         existing = {(volume["name"], volume["id"]) for volume in volumes}
         assert set(self._expected.items()) <= existing
         for volume_id in self._expected.values():
-            assert _swap_volume_data(self._site, volume_id) == volume_id[:16].encode()
+            assert swap_volume_data(self._site, volume_id) == volume_id[:16].encode()
         for volume in volumes:
             if volume["name"] not in self._expected and volume["status"] == "available":
-                _swap_volume_data(self._site, volume["id"], volume["id"][:16].encode())
+                swap_volume_data(self._site, volume["id"], volume["id"][:16].encode())
                 self._expected[volume["name"]] = volume["id"]
         return sorted(volume["name"] for volume in volumes)
 

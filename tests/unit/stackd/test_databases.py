@@ -20,8 +20,7 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-from tests.unit.stackd.test_actions import run_action
-from tests.unit.stackd.test_schemas import completed_ids
+from tests.unit.stackd.stack_operations import completed_ids, run_action
 
 INSTANCES = f"/database/v1.0/{PROJECTS['demo']}/instances"
 PROPERTIES: dict[str, Any] = {

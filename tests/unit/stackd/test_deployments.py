@@ -2,77 +2,18 @@
 
 from __future__ import annotations
 
-import base64
-import re
 from typing import Any
 
-from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
-
-SIGNAL_URL = re.compile(r"http://169\.254\.169\.254(/signal/[^\"\\ ]+)")
-
-
-def template(**more: Any) -> dict[str, Any]:
-    """Return a template with a server, its agent and a script deployment."""
-    config = resource(
-        "OS::Heat::SoftwareConfig",
-        group="script",
-        config="#!/bin/sh\necho $word",
-        inputs=[{"name": "word", "default": "a"}],
-        outputs=[{"name": "result"}],
-    )
-    properties = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
-    server = resource("OS::Nova::Server", user_data_format="SOFTWARE_CONFIG", **properties)
-    references = {"config": {"get_resource": "config"}, "server": {"get_resource": "server"}}
-    deployment = resource("OS::Heat::SoftwareDeployment", **references, **more)
-    outputs = {"result": {"get_attr": ["deployment", "result"]}}
-    return template_of(outputs, config=config, server=server, deployment=deployment)
-
-
-class Agent:
-    """Simulated guest agent that knows only the server's user data."""
-
-    def __init__(self, site: OrchestrationHarness, server_id: str) -> None:
-        self._site = site
-        encoded = site.show(server_id)["OS-EXT-SRV-ATTR:user_data"]
-        text = base64.b64decode(encoded).decode()
-        match = SIGNAL_URL.search(text)
-        assert match is not None, text
-        self._path = match[1]
-
-    def work(self) -> list[dict[str, Any]]:
-        """Return the pending deployments, with their inputs keyed by name."""
-        response = self._site.call("GET", self._path, who=None, prefix="/orchestration").body
-        return [
-            {**deployment, "inputs": {each["name"]: each["value"] for each in deployment["inputs"]}}
-            for deployment in response["deployments"]
-        ]
-
-    def answer(self, **result: Any) -> None:
-        """Report the result of the last deployment, as `heat-config-notify` does."""
-        match = SIGNAL_URL.fullmatch(self.work()[-1]["inputs"]["deploy_signal_id"])
-        assert match is not None
-        reply = self._site.call("POST", match[1], result, who=None, prefix="/orchestration")
-        assert reply.status == 200
-
-
-def start_deployment(site: OrchestrationHarness, stack_template: dict[str, Any]) -> Agent:
-    """Create a stack, and return its server's agent once a deployment is pending."""
-    site.stack("POST", "/stacks", {"stack_name": "one", "template": stack_template})
-    for _ in range(50):
-        site.look()
-        site.run_until_idle()
-        site.advance_clock(1)
-        server_id = site.resources()["server"]["physical_resource_id"]
-        if server_id and Agent(site, server_id).work():
-            break
-    return Agent(site, server_id)
+from tests.unit.stackd.deployments import deployment_template, start_deployment
 
 
 def test_stack_waits_for_deployment_signal(site: OrchestrationHarness) -> None:
     """The deployment also runs on update and delete if `actions` includes them."""
     all_actions = {"actions": ["CREATE", "UPDATE", "DELETE"]}
-    agent = start_deployment(site, template(input_values={"word": "b", "more": "c"}, **all_actions))
+    agent = start_deployment(
+        site, deployment_template(input_values={"word": "b", "more": "c"}, **all_actions)
+    )
     (deployment,) = agent.work()
     assert (deployment["config"], deployment["group"]) == ("#!/bin/sh\necho $word", "script")
     server = site.resources()["server"]["physical_resource_id"]
@@ -89,7 +30,9 @@ def test_stack_waits_for_deployment_signal(site: OrchestrationHarness) -> None:
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
     assert site.told() == {"result": "yes"}
     site.stack(
-        "PUT", site.path(), {"template": template(input_values={"word": "d"}, **all_actions)}
+        "PUT",
+        site.path(),
+        {"template": deployment_template(input_values={"word": "d"}, **all_actions)},
     )
     site.look()
     (deployment,) = agent.work()
@@ -108,7 +51,7 @@ def test_preview_treats_rerun_deployment_outputs_as_unknown(site: OrchestrationH
     """A resource that uses such an output must not be reported as unchanged."""
 
     def build(word: str) -> dict[str, Any]:
-        stack_template = template(input_values={"word": word})
+        stack_template = deployment_template(input_values={"word": word})
         result = {"get_attr": ["deployment", "result"]}
         stack_template["resources"]["user"] = resource("OS::Heat::SoftwareConfig", config=result)
         return stack_template
@@ -123,7 +66,7 @@ def test_preview_treats_rerun_deployment_outputs_as_unknown(site: OrchestrationH
 
 def test_failed_deployment_fails_the_stack(site: OrchestrationHarness) -> None:
     """The reason includes the script's exit status."""
-    agent = start_deployment(site, template())
+    agent = start_deployment(site, deployment_template())
     agent.answer(deploy_status_code=3, deploy_stderr="no tea")
     stack = site.made()
     assert stack["stack_status"] == "CREATE_FAILED"
@@ -139,7 +82,7 @@ def test_component_is_deployed_only_for_its_actions(site: OrchestrationHarness) 
             {"actions": [action], "config": f"echo {action}", "tool": "script"}
             for action in actions
         ]
-        stack_template = template(**more)
+        stack_template = deployment_template(**more)
         stack_template["resources"]["config"] = resource(
             "OS::Heat::SoftwareComponent", configs=configs
         )
@@ -198,7 +141,7 @@ def test_deployment_group_maps_missing_outputs_to_null(
 
 def test_deployment_fails_when_its_stack_fails(site: OrchestrationHarness) -> None:
     """Until then it appears in the server's metadata, which the agent reads."""
-    start_deployment(site, template())
+    start_deployment(site, deployment_template())
     metadata = site.stack("GET", f"{site.path()}/resources/server/metadata").body["metadata"]
     assert [deployment["name"] for deployment in metadata["deployments"]]
     # The stack times out after an hour.

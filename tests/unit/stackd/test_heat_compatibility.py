@@ -14,8 +14,8 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-from tests.unit.stackd.test_restoration import volume_ids
-from tests.unit.stackd.test_snapshots import DISK
+from tests.unit.stackd.snapshots import DISK
+from tests.unit.stackd.stack_operations import volume_ids
 
 FILES = {"part.yaml": json.dumps(template_of(disk=DISK))}
 

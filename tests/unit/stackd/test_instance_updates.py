@@ -17,11 +17,8 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-from tests.unit.stackd.test_schemas import NEUTRON_PREFIX, completed_ids
-
-
-def ref(name: str) -> dict[str, str]:
-    return {"get_resource": name}
+from tests.unit.stackd.stack_operations import completed_ids
+from tests.unit.stackd.templates import NEUTRON_PREFIX, instance_group, member_ids, ref
 
 
 def instance(**properties: Any) -> dict[str, Any]:
@@ -123,25 +120,6 @@ def test_rollback_keeps_an_instance_that_released_its_address(site: Orchestratio
         == created
     )
     assert addresses_of(site, created["vm"]) == ["10.60.1.9"]
-
-
-def instance_group(user_data: str, size: int, *, rolling: bool = False) -> dict[str, Any]:
-    launch = {"ImageId": IMAGE, "InstanceType": "f1", "UserData": user_data}
-    group = resource(
-        "OS::Heat::InstanceGroup",
-        AvailabilityZones=["nova"],
-        Size=size,
-        LaunchConfigurationName=ref("launch"),
-    )
-    if rolling:
-        group["update_policy"] = {"RollingUpdate": {"MaxBatchSize": 2}}
-    configuration = resource("AWS::AutoScaling::LaunchConfiguration", **launch)
-    return template_of(launch=configuration, group=group)
-
-
-def member_ids(site: OrchestrationHarness, type_name: str) -> set[str]:
-    reply = site.stack("GET", f"{site.path()}/resources?nested_depth=3&type={type_name}")
-    return {row["physical_resource_id"] for row in reply.body["resources"]}
 
 
 @pytest.mark.parametrize(

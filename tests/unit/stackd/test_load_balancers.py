@@ -30,7 +30,7 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-from tests.unit.stackd.test_schemas import completed_ids
+from tests.unit.stackd.stack_operations import completed_ids
 
 ELB, NEUTRON = "AWS::ElasticLoadBalancingV2::", "/network/v2.0"
 

@@ -16,7 +16,8 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-from tests.unit.stackd.test_schemas import completed_ids, server
+from tests.unit.stackd.stack_operations import completed_ids
+from tests.unit.stackd.templates import server
 
 OWNER: Any = {"project_id": PROJECTS["demo"], "user_id": "someone"}
 QUEUE, TOPIC = {"get_resource": "queue"}, {"get_resource": "topic"}

@@ -20,18 +20,19 @@ from tests.support.orchestration_harness import (
     slow_resource,
     template_of,
 )
-from tests.unit.stackd.test_snapshots import (
+from tests.unit.stackd.snapshots import (
     DISK,
     SERVER,
-    _backup_ids,
-    _disk_ids,
-    _read_volumes,
-    _resources_of_type,
-    _restore,
-    _swap_volume_data,
-    _take_snapshot,
-    _write_volumes,
+    backup_ids,
+    disk_ids,
+    read_volumes,
+    resources_of_type,
+    restore_snapshot,
+    swap_volume_data,
+    take_snapshot,
+    write_volumes,
 )
+from tests.unit.stackd.stack_operations import cancel, server_state, volume_ids
 
 FILES = {"note.txt": "a"}
 OTHER_IMAGE = "11111111-0000-4000-8000-0000000000aa"
@@ -63,16 +64,9 @@ def create_and_snapshot(
     """Create and snapshot a stack; return the snapshot ID, old and new contents."""
     site.make(**stack_request(location))
     swap_root_disk_data(site, b"then")
-    old_data, snapshot_id = _write_volumes(site, "then"), _take_snapshot(site, "first")
+    old_data, snapshot_id = write_volumes(site, "then"), take_snapshot(site, "first")
     swap_root_disk_data(site, b"late")
-    return snapshot_id, old_data, _write_volumes(site, "late")
-
-
-def volume_ids(site: OrchestrationHarness) -> set[str]:
-    """Return the IDs of all volumes of the project."""
-    return {
-        volume["id"] for volume in site.call("GET", "/volumes", prefix="/volume/v3").body["volumes"]
-    }
+    return snapshot_id, old_data, write_volumes(site, "late")
 
 
 def swap_root_disk_data(site: OrchestrationHarness, data: bytes = b"") -> bytes:
@@ -80,18 +74,7 @@ def swap_root_disk_data(site: OrchestrationHarness, data: bytes = b"") -> bytes:
     (root,) = (
         volume for name, volume in site.volumes.all_volumes.items() if name not in volume_ids(site)
     )
-    return _swap_volume_data(site, root.contents_id, data)
-
-
-def server_state(site: OrchestrationHarness) -> tuple[str, str, int]:
-    """Return the server's ID, image ID and number of rebuilds."""
-    (name,) = (row["physical_resource_id"] for row in _resources_of_type(site, SERVER))
-    actions = site.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
-    return (
-        name,
-        site.show(name)["image"]["id"],
-        [action["action"] for action in actions].count("rebuild"),
-    )
+    return swap_volume_data(site, root.contents_id, data)
 
 
 def update_and_list_replaced(
@@ -142,12 +125,12 @@ def test_each_restore_brings_the_data_back(site: OrchestrationHarness, place: st
     snapshot_id, old_data, _ = create_and_snapshot(site, place)
     name = server_state(site)[0]
     for count in (1, 2):
-        _restore(site, snapshot_id)
-        assert (_read_volumes(site), swap_root_disk_data(site, b"late")) == (old_data, b"then")
+        restore_snapshot(site, snapshot_id)
+        assert (read_volumes(site), swap_root_disk_data(site, b"late")) == (old_data, b"then")
         server_id, image, rebuilds = server_state(site)
         assert (server_id, image == IMAGE, rebuilds) == (name, False, count)
         assert site.stack("GET", f"{site.path()}/template").body == stack_request(place)["template"]
-        _write_volumes(site, "late")
+        write_volumes(site, "late")
     assert len(volume_ids(site)) == 2
 
 
@@ -157,8 +140,8 @@ def test_updates_leave_restored_resources_alone(
     site: OrchestrationHarness, place: str, has_gone: bool
 ) -> None:
     snapshot_id, _, _ = create_and_snapshot(site, place)
-    _restore(site, snapshot_id)
-    before = _write_volumes(site, "since"), _disk_ids(site), server_state(site)
+    restore_snapshot(site, snapshot_id)
+    before = write_volumes(site, "since"), disk_ids(site), server_state(site)
     if has_gone:
         delete_snapshot(site, snapshot_id)
     failing = stack_request(place, {"bad": heat_test_resource(fail=True)}) | {
@@ -172,7 +155,7 @@ def test_updates_leave_restored_resources_alone(
         ("PUT", stack_request(place), "UPDATE"),
     ):
         assert update_and_list_replaced(site, method, body, f"{status}_COMPLETE") == set()
-        assert (_read_volumes(site), _disk_ids(site), server_state(site)) == before
+        assert (read_volumes(site), disk_ids(site), server_state(site)) == before
 
 
 @at_each_location
@@ -182,25 +165,25 @@ def test_real_change_after_restore_is_applied_normally(
     if OTHER_IMAGE not in site.images.all_images:
         site.images.add(OTHER_IMAGE)
     snapshot_id, old_data, _ = create_and_snapshot(site, place)
-    _restore(site, snapshot_id)
+    restore_snapshot(site, snapshot_id)
     delete_snapshot(site, snapshot_id)
     assert update_and_list_replaced(
         site, "PUT", stack_request(place, image=OTHER_IMAGE, size=2)
     ) == {"server"}
-    assert (_read_volumes(site), server_state(site)[1:]) == (old_data, (OTHER_IMAGE, 2))
-    assert [row["attributes"]["size"] for row in _resources_of_type(site, DISK)] == [2, 2]
+    assert (read_volumes(site), server_state(site)[1:]) == (old_data, (OTHER_IMAGE, 2))
+    assert [row["attributes"]["size"] for row in resources_of_type(site, DISK)] == [2, 2]
 
 
 @at_each_location
 def test_restored_stack_can_be_snapshotted_again(site: OrchestrationHarness, place: str) -> None:
     first, old_data, _ = create_and_snapshot(site, place)
-    _restore(site, first)
-    later_data, second = _write_volumes(site, "since"), _take_snapshot(site, "second")
-    _restore(site, first)
-    assert _read_volumes(site) == old_data
+    restore_snapshot(site, first)
+    later_data, second = write_volumes(site, "since"), take_snapshot(site, "second")
+    restore_snapshot(site, first)
+    assert read_volumes(site) == old_data
     delete_snapshot(site, first)
-    _restore(site, second)
-    assert _read_volumes(site) == later_data
+    restore_snapshot(site, second)
+    assert read_volumes(site) == later_data
 
 
 @at_each_location
@@ -211,10 +194,10 @@ def test_failed_restore_can_be_completed(
     snapshot_id, old_data, _ = create_and_snapshot(site, place)
     fail_restore(site, snapshot_id, 3)
     if is_repeated:
-        _restore(site, snapshot_id)
+        restore_snapshot(site, snapshot_id)
     else:
         assert update_and_list_replaced(site, "PATCH", {"files": {}, "environment": {}}) == {"b"}
-    assert (_read_volumes(site), server_state(site)[2]) == (old_data, 1 + is_repeated)
+    assert (read_volumes(site), server_state(site)[2]) == (old_data, 1 + is_repeated)
     assert len(volume_ids(site)) == 2
 
 
@@ -226,7 +209,7 @@ def test_other_update_after_failed_restore_overwrites_nothing(
     fail_restore(site, snapshot_id, 2)
     assert update_and_list_replaced(site, "PUT", stack_request(place)) == set()
     assert update_and_list_replaced(site, "PATCH", {}) == set()
-    assert _read_volumes(site) == new_data
+    assert read_volumes(site) == new_data
 
 
 @at_each_location
@@ -240,8 +223,8 @@ def test_missing_volume_after_failed_restore_uses_its_backup(
     site.change(template_of())
     fail_restore(site, snapshot_id, 0)
     update_and_list_replaced(site, "PUT", stack_request(place, image=OTHER_IMAGE, size=2))
-    assert (_read_volumes(site), server_state(site)[1]) == (old_data, OTHER_IMAGE)
-    assert [row["attributes"]["size"] for row in _resources_of_type(site, DISK)] == [2, 2]
+    assert (read_volumes(site), server_state(site)[1]) == (old_data, OTHER_IMAGE)
+    assert [row["attributes"]["size"] for row in resources_of_type(site, DISK)] == [2, 2]
 
 
 def test_member_not_reached_by_restore_is_created_from_its_backup(
@@ -249,11 +232,11 @@ def test_member_not_reached_by_restore_is_created_from_its_backup(
 ) -> None:
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def=DISK)
     site.make(template_of(group=group | {"update_policy": {"batch_create": {}}}))
-    old_data, snapshot_id = _write_volumes(site, "then"), _take_snapshot(site, "first")
+    old_data, snapshot_id = write_volumes(site, "then"), take_snapshot(site, "first")
     site.change(template_of())
     fail_restore(site, snapshot_id, 0)
     update_and_list_replaced(site, "PATCH", {})
-    assert _read_volumes(site) == old_data
+    assert read_volumes(site) == old_data
 
 
 @at_each_location
@@ -262,17 +245,17 @@ def test_failed_restore_is_dropped_with_its_snapshot(
 ) -> None:
     """A volume whose creation failed then replaces nothing."""
     snapshot_id, _, new_data = create_and_snapshot(site, place)
-    disks = _disk_ids(site)
+    disks = disk_ids(site)
     start_restore(site, snapshot_id)
     site.look()
-    for volume_id in _disk_ids(site) - disks:
+    for volume_id in disk_ids(site) - disks:
         path, body = f"/volumes/{volume_id}/action", {"os-reset_status": {"status": "error"}}
         site.run_until_idle()
         assert site.call("POST", path, body, who="admin", prefix="/volume/v3").status == 202
     assert site.made()["stack_status"] == "RESTORE_FAILED"
     delete_snapshot(site, snapshot_id)
     assert update_and_list_replaced(site, "PATCH", {}) == set()
-    assert (_read_volumes(site), volume_ids(site)) == (new_data, disks)
+    assert (read_volumes(site), volume_ids(site)) == (new_data, disks)
 
 
 @at_each_location
@@ -290,13 +273,7 @@ def test_restore_survives_crashes(site: OrchestrationHarness, place: str) -> Non
         site.run_until_idle()
         site.advance_clock(1)
     assert (site.show_stack()["stack_status"], crashes > 3) == ("RESTORE_COMPLETE", True)
-    assert (_read_volumes(site), server_state(site)[2], len(volume_ids(site))) == (old_data, 1, 2)
-
-
-def cancel(site: OrchestrationHarness, action: str) -> str:
-    """Cancel the operation and return the stack's final status."""
-    assert site.stack("POST", f"{site.path()}/actions", {action: None}).status == 200
-    return str(site.made()["stack_status"])
+    assert (read_volumes(site), server_state(site)[2], len(volume_ids(site))) == (old_data, 1, 2)
 
 
 def restore_halfway(site: OrchestrationHarness, snapshot_id: str) -> None:
@@ -311,11 +288,11 @@ def restore_halfway(site: OrchestrationHarness, snapshot_id: str) -> None:
 @at_each_location
 def test_cancelled_restore_rolls_back(site: OrchestrationHarness, place: str) -> None:
     snapshot_id, _, new_data = create_and_snapshot(site, place)
-    disks = _disk_ids(site)
+    disks = disk_ids(site)
     restore_halfway(site, snapshot_id)
     assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
     assert update_and_list_replaced(site, "PATCH", {}) == set()
-    assert (_read_volumes(site), volume_ids(site)) == (new_data, disks)
+    assert (read_volumes(site), volume_ids(site)) == (new_data, disks)
 
 
 @at_each_location
@@ -324,7 +301,7 @@ def test_stopped_restore_can_be_completed(site: OrchestrationHarness, place: str
     restore_halfway(site, snapshot_id)
     assert cancel(site, "cancel_without_rollback") == "RESTORE_FAILED"
     assert update_and_list_replaced(site, "PATCH", {}) == set()
-    assert (_read_volumes(site), swap_root_disk_data(site), len(volume_ids(site))) == (
+    assert (read_volumes(site), swap_root_disk_data(site), len(volume_ids(site))) == (
         old_data,
         b"then",
         2,
@@ -337,18 +314,18 @@ def test_cancelled_restore_keeps_group_members(site: OrchestrationHarness) -> No
     properties: Any = {"auto_scaling_group_id": {"get_resource": "group"}, "scaling_adjustment": 1}
     up = resource("OS::Heat::ScalingPolicy", adjustment_type="change_in_capacity", **properties)
     site.make(template_of(group=group, up=up))
-    snapshot_id, signal = _take_snapshot(site, "first"), f"{site.path()}/resources/up/signal"
+    snapshot_id, signal = take_snapshot(site, "first"), f"{site.path()}/resources/up/signal"
     site.stack("POST", signal, {})
     site.finish()
-    new_data = _write_volumes(site, "late")
+    new_data = write_volumes(site, "late")
     start_restore(site, snapshot_id)
     site.look()
     assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
-    assert (_read_volumes(site), len(new_data)) == (new_data, 2)
+    assert (read_volumes(site), len(new_data)) == (new_data, 2)
     start_restore(site, snapshot_id)
     assert cancel(site, "cancel_without_rollback") == "RESTORE_FAILED"
     site.stack("POST", signal, {})
-    assert (site.made()["stack_status"], _read_volumes(site)) == ("RESTORE_FAILED", new_data)
+    assert (site.made()["stack_status"], read_volumes(site)) == ("RESTORE_FAILED", new_data)
 
 
 @at_each_location
@@ -362,8 +339,8 @@ def test_a_snapshot_can_be_cancelled(site: OrchestrationHarness, place: str, how
     assert site.stack("POST", f"{site.path()}/snapshots/{snapshot_id}/restore").status == 400
     site.run_until_idle()
     delete_snapshot(site, snapshot_id)
-    assert _backup_ids(site) == []
-    _take_snapshot(site, "second")
+    assert backup_ids(site) == []
+    take_snapshot(site, "second")
 
 
 @pytest.mark.parametrize("is_within", [False, True])
@@ -380,7 +357,7 @@ def test_cancelled_restore_reattaches_the_original_volume(
     if is_within:
         template = template_of(it=resource("OS::Heat::Stack", template=json.dumps(template)))
     site.make(template)
-    snapshot_id, disks = _take_snapshot(site, "first"), _disk_ids(site)
+    snapshot_id, disks = take_snapshot(site, "first"), disk_ids(site)
     start_restore(site, snapshot_id)
     for _ in range(looks):
         site.run_until_idle()
@@ -399,10 +376,10 @@ def test_any_rollback_restores_a_nested_volume(
         return template_of(it=resource("OS::Heat::Stack", template=text))
 
     site.make(around(disk=DISK))
-    contents, disks = _write_volumes(site, "then"), _disk_ids(site)
+    contents, disks = write_volumes(site, "then"), disk_ids(site)
     last = slow_resource(50) if is_cancelled else heat_test_resource("disk", fail=True)
     template = around(disk=resource(DISK["type"], size=1, image=IMAGE), last=last)
     site.stack("PUT", site.path(), {"template": template, "disable_rollback": False})
     site.look()
     status = cancel(site, "cancel_update") if is_cancelled else site.made()["stack_status"]
-    assert (status, _read_volumes(site), volume_ids(site)) == ("ROLLBACK_COMPLETE", contents, disks)
+    assert (status, read_volumes(site), volume_ids(site)) == ("ROLLBACK_COMPLETE", contents, disks)

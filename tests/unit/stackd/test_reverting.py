@@ -15,16 +15,16 @@ from tests.support.orchestration_harness import (
     slow_resource,
     template_of,
 )
-from tests.unit.stackd.test_instance_updates import instance_group, member_ids
-from tests.unit.stackd.test_restoration import cancel, volume_ids
-from tests.unit.stackd.test_rollback_restores import (
-    disk_template,
+from tests.unit.stackd.snapshots import DISK, read_volumes, write_volumes
+from tests.unit.stackd.stack_operations import (
+    cancel,
+    completed_ids,
     nested_stack,
     root_and_nested,
     start_update,
+    volume_ids,
 )
-from tests.unit.stackd.test_schemas import completed_ids, server
-from tests.unit.stackd.test_snapshots import DISK, _read_volumes, _write_volumes
+from tests.unit.stackd.templates import disk_template, instance_group, member_ids, server
 
 MEMBER = "AWS::AutoScaling::Instance"
 
@@ -93,13 +93,13 @@ def test_rollback_does_not_finish_a_cancelled_deletion(
 ) -> None:
     original = disk_template(0, is_within)
     site.make(original)
-    contents, volumes = _write_volumes(site, "used"), volume_ids(site)
+    contents, volumes = write_volumes(site, "used"), volume_ids(site)
     start_update(
         site, template_of(wait=slow_resource(200), **({"it": nested_stack()} if is_within else {}))
     )
     assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
     fail_and_revert(site, original, original, rolls_back=True)
-    assert (_read_volumes(site), volume_ids(site)) == (contents, volumes)
+    assert (read_volumes(site), volume_ids(site)) == (contents, volumes)
 
 
 def test_scaling_does_not_resume_a_cancelled_update(site: OrchestrationHarness) -> None:

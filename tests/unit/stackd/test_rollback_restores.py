@@ -5,9 +5,6 @@ Several resources may have had the same name.
 
 from __future__ import annotations
 
-import json
-from typing import Any
-
 import pytest
 
 from tests.support.compute_harness import IMAGE
@@ -18,30 +15,15 @@ from tests.support.orchestration_harness import (
     slow_resource,
     template_of,
 )
-from tests.unit.stackd.test_restoration import cancel, volume_ids
-from tests.unit.stackd.test_snapshots import DISK, _disk_ids, _read_volumes, _write_volumes
-
-SOURCES: tuple[dict[str, Any], ...] = ({}, {"image": IMAGE}, {"availability_zone": "nova"})
-root_and_nested = pytest.mark.parametrize("is_within", [False, True])
-
-
-def nested_stack(**resources: Any) -> dict[str, Any]:
-    """Return a nested stack resource that contains `resources`."""
-    return resource("OS::Heat::Stack", template=json.dumps(template_of(**resources)))
-
-
-def disk_template(number: int, is_within: bool, **more: Any) -> dict[str, Any]:
-    """Return a template whose volume must be replaced for each different `number`."""
-    definitions = {"disk": resource(DISK["type"], size=1, **SOURCES[number]), **more}
-    return template_of(it=nested_stack(**definitions)) if is_within else template_of(**definitions)
-
-
-def start_update(site: OrchestrationHarness, template: Any) -> None:
-    """Start an update and run it until it has to wait."""
-    assert site.stack("PUT", site.path(), {"template": template}).status == 202
-    for _ in range(2):
-        site.look()
-        site.run_until_idle()
+from tests.unit.stackd.snapshots import DISK, disk_ids, read_volumes, write_volumes
+from tests.unit.stackd.stack_operations import (
+    cancel,
+    nested_stack,
+    root_and_nested,
+    start_update,
+    volume_ids,
+)
+from tests.unit.stackd.templates import disk_template
 
 
 @root_and_nested
@@ -54,42 +36,42 @@ def test_rollback_after_a_cancelled_update(
     original = volume_ids(site)
     start_update(site, disk_template(1, is_within, slow=slow_resource(50)))
     assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
-    contents, disks = _write_volumes(site, "used"), _disk_ids(site)
+    contents, disks = write_volumes(site, "used"), disk_ids(site)
     start_update(
         site, disk_template(last, is_within, slow=slow_resource(50), more=slow_resource(50))
     )
     assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
-    assert (_read_volumes(site), volume_ids(site)) == (contents, disks | original)
+    assert (read_volumes(site), volume_ids(site)) == (contents, disks | original)
 
 
 @root_and_nested
 def test_rollback_after_a_superseded_update(site: OrchestrationHarness, is_within: bool) -> None:
     site.make(disk_template(0, is_within), disable_rollback=False)
-    contents, disks = _write_volumes(site, "used"), _disk_ids(site)
+    contents, disks = write_volumes(site, "used"), disk_ids(site)
     start_update(site, disk_template(1, is_within, slow=slow_resource(50)))
     failed = site.change(disk_template(2, is_within, bad=heat_test_resource("disk", fail=True)))
     assert failed["stack_status"] == "ROLLBACK_COMPLETE"
-    assert (_read_volumes(site), volume_ids(site)) == (contents, disks)
+    assert (read_volumes(site), volume_ids(site)) == (contents, disks)
 
 
 def test_nested_stack_stops_a_cancelled_update(site: OrchestrationHarness) -> None:
     """If it continued while waiting for its rollback, it would delete its volume."""
     first = slow_resource(50, action="update", value="a")
     site.make(template_of(first=first, it=nested_stack(disk=DISK) | {"depends_on": "first"}))
-    contents = _write_volumes(site, "used")
+    contents = write_volumes(site, "used")
     other = nested_stack(
         wait=slow_resource(5), disk=resource(DISK["type"], "wait", size=1, image=IMAGE)
     )
     start_update(site, template_of(first=heat_test_resource(value="b"), it=other))
-    assert (cancel(site, "cancel_update"), _read_volumes(site)) == ("ROLLBACK_COMPLETE", contents)
+    assert (cancel(site, "cancel_update"), read_volumes(site)) == ("ROLLBACK_COMPLETE", contents)
 
 
 def test_rollback_restores_the_volume_of_a_completed_nested_stack(
     site: OrchestrationHarness,
 ) -> None:
     site.make(disk_template(0, is_within=True), disable_rollback=False)
-    contents = _write_volumes(site, "used")
-    disks, template = _disk_ids(site), disk_template(1, is_within=True)
+    contents = write_volumes(site, "used")
+    disks, template = disk_ids(site), disk_template(1, is_within=True)
     template["resources"]["bad"] = heat_test_resource("it", fail=True)
     assert site.change(template)["stack_status"] == "ROLLBACK_COMPLETE"
-    assert (_read_volumes(site), volume_ids(site)) == (contents, disks)
+    assert (read_volumes(site), volume_ids(site)) == (contents, disks)

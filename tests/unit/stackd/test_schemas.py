@@ -14,28 +14,15 @@ from stackd.db.stacks import RESOURCES
 from stackd.fault import TemplateFault
 from stackd.resources.registry import RESOURCE_TYPES
 from stackd.template.resolver import UNKNOWN
-from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS
+from tests.support.compute_harness import NETWORK, PROJECTS
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     call_service,
     resource,
     template_of,
 )
-
-NEUTRON_PREFIX = "/network/v2.0"
-
-
-def server(**more: Any) -> dict[str, Any]:
-    """Return the definition of a small server."""
-    properties = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}], **more}
-    return resource("OS::Nova::Server", **properties)
-
-
-def completed_ids(site: OrchestrationHarness, stack: dict[str, Any]) -> dict[str, str]:
-    """Assert that the stack is complete, and return each resource's physical ID."""
-    assert stack["stack_status"].endswith("_COMPLETE"), stack["stack_status_reason"]
-    resource_rows = site.resources(stack["stack_name"])
-    return {name: row["physical_resource_id"] for name, row in resource_rows.items()}
+from tests.unit.stackd.stack_operations import completed_ids
+from tests.unit.stackd.templates import NEUTRON_PREFIX, server
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,18 @@ from tests.support.orchestration_harness import (
     slow_resource,
     template_of,
 )
-from tests.unit.stackd.test_unavailable_services import FailingService
+from tests.unit.stackd.failing_service import FailingService
+from tests.unit.stackd.snapshots import (
+    DISK,
+    SERVER,
+    backup_ids,
+    disk_ids,
+    read_volumes,
+    resources_of_type,
+    restore_snapshot,
+    take_snapshot,
+    write_volumes,
+)
 
 
 def test_restore_returns_the_stack_to_its_snapshot(site: OrchestrationHarness) -> None:
@@ -51,25 +62,13 @@ def test_restore_returns_the_stack_to_its_snapshot(site: OrchestrationHarness) -
     assert site.call("GET", f"/images/{image_snapshot['id']}", prefix="/image/v2").status == 404
 
 
-def _take_snapshot(site: OrchestrationHarness, name: str, status: str = "COMPLETE") -> str:
-    """Snapshot the stack `one` and return the snapshot ID."""
-    snapshot_id = site.stack("POST", f"{site.path()}/snapshots", {"name": name}).body["id"]
-    assert site.made()["stack_status"] == f"SNAPSHOT_{status}"
-    return str(snapshot_id)
-
-
-def _backup_ids(site: OrchestrationHarness) -> list[str]:
-    backups = site.call("GET", "/backups", prefix="/volume/v3").body["backups"]
-    return [str(backup["id"]) for backup in backups]
-
-
 def test_failed_snapshot_keeps_backups_of_the_previous_one(
     site: OrchestrationHarness,
 ) -> None:
     quota = f"/os-quota-sets/{PROJECTS['demo']}"
     site.make(template_of(disk=resource("OS::Cinder::Volume", size=1)))
-    _take_snapshot(site, "first")
-    before = _backup_ids(site)
+    take_snapshot(site, "first")
+    before = backup_ids(site)
 
     def set_quota(number: int) -> None:
         body = {"quota_set": {"backups": number}}
@@ -77,12 +76,12 @@ def test_failed_snapshot_keeps_backups_of_the_previous_one(
 
     set_quota(1)
     try:
-        failed = _take_snapshot(site, "second", "FAILED")
+        failed = take_snapshot(site, "second", "FAILED")
     finally:
         set_quota(10)
     assert site.stack("DELETE", f"{site.path()}/snapshots/{failed}").status == 204
     site.run_until_idle()
-    assert _backup_ids(site) == before
+    assert backup_ids(site) == before
     assert len(before) == 1
 
 
@@ -91,8 +90,8 @@ def test_snapshot_fails_if_a_volume_was_not_backed_up(site: OrchestrationHarness
     site.make(template_of(disk=resource("OS::Cinder::Volume", size=1)))
     grown = site.change(template_of(disk=resource("OS::Cinder::Volume", size=100_000)))
     assert grown["stack_status"] == "UPDATE_FAILED"
-    _take_snapshot(site, "first", "FAILED")
-    assert _backup_ids(site) == []
+    take_snapshot(site, "first", "FAILED")
+    assert backup_ids(site) == []
 
 
 def test_snapshot_references_in_adopt_data_are_not_deleted(
@@ -110,7 +109,7 @@ def test_snapshot_references_in_adopt_data_are_not_deleted(
     request = {"stack_name": "one", "adopt_stack_data": json.dumps(adopt_data)}
     assert site.stack("POST", "/stacks", request, who="demo:admin").status == 201
     assert site.made()["stack_status"] == "ADOPT_COMPLETE"
-    _take_snapshot(site, "first")
+    take_snapshot(site, "first")
     assert site.delete() == "DELETE_COMPLETE"
     assert site.call("DELETE", "/os-keypairs/mine").status == 204
 
@@ -143,56 +142,7 @@ def test_snapshot_is_rejected_if_it_could_not_be_restored(
 ) -> None:
     site.make(template)
     assert site.stack("POST", f"{site.path()}/snapshots", {}).status == 501
-    assert _backup_ids(site) == []
-
-
-DISK = resource("OS::Cinder::Volume", size=1)
-SERVER = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
-
-
-def _resources_of_type(
-    site: OrchestrationHarness, definition: dict[str, Any]
-) -> list[dict[str, Any]]:
-    """Return all resources of a type, at any nesting depth."""
-    path = f"{site.path()}/resources?nested_depth=5&with_detail=1&type={definition['type']}"
-    return list(site.stack("GET", path).body["resources"])
-
-
-def _disk_ids(site: OrchestrationHarness) -> set[str]:
-    return {row["physical_resource_id"] for row in _resources_of_type(site, DISK)}
-
-
-def _swap_volume_data(site: OrchestrationHarness, volume_id: str, data: bytes = b"") -> bytes:
-    """Return the first bytes of a volume, then write `data` there."""
-
-    async def exchange() -> bytes:
-        disk = await site.volumes.engine.attach(volume_id, "test")
-        previous = bytes(await disk.read(0, 16))
-        if data:
-            await disk.write(0, data.ljust(16, b"\0"))
-        await disk.close()
-        return previous.rstrip(b"\0")
-
-    result: bytes = site.run(exchange())
-    return result
-
-
-def _read_volumes(site: OrchestrationHarness) -> list[bytes]:
-    """Return the sorted contents of the stack's volumes."""
-    return sorted(_swap_volume_data(site, volume_id) for volume_id in _disk_ids(site))
-
-
-def _write_volumes(site: OrchestrationHarness, word: str) -> list[bytes]:
-    """Write distinct data to each of the stack's volumes and return the contents."""
-    for number, volume_id in enumerate(sorted(_disk_ids(site))):
-        _swap_volume_data(site, volume_id, f"{word} {number}".encode())
-    return _read_volumes(site)
-
-
-def _restore(site: OrchestrationHarness, snapshot: str) -> None:
-    assert site.stack("POST", f"{site.path()}/snapshots/{snapshot}/restore").status == 202
-    restored = site.made()
-    assert restored["stack_status"] == "RESTORE_COMPLETE", restored["stack_status_reason"]
+    assert backup_ids(site) == []
 
 
 @pytest.mark.parametrize("has_gone", [False, True])
@@ -205,25 +155,25 @@ def test_restore_covers_nested_stacks(site: OrchestrationHarness, has_gone: bool
     )
     files = {"in.yaml": json.dumps(template_of(disk=DISK))}
     site.make(template_of(group=group, text=text), files=files)
-    old_data, first = _write_volumes(site, "then"), _take_snapshot(site, "first")
-    backups = sorted(_backup_ids(site))
+    old_data, first = write_volumes(site, "then"), take_snapshot(site, "first")
+    backups = sorted(backup_ids(site))
     assert len(backups) == 2
     if has_gone:
         site.change(template_of())
-    _restore(site, first)
-    assert _read_volumes(site) == old_data
-    (server,) = _resources_of_type(site, SERVER)
+    restore_snapshot(site, first)
+    assert read_volumes(site) == old_data
+    (server,) = resources_of_type(site, SERVER)
     image = site.show(server["physical_resource_id"])["image"]["id"]
     assert image != IMAGE
-    disks = _disk_ids(site)
+    disks = disk_ids(site)
     assert site.stack("PATCH", site.path(), {"converge": True, "files": {}}).status == 202
-    assert (site.made()["stack_status"], _disk_ids(site)) == ("UPDATE_COMPLETE", disks)
-    second = _take_snapshot(site, "second")
+    assert (site.made()["stack_status"], disk_ids(site)) == ("UPDATE_COMPLETE", disks)
+    second = take_snapshot(site, "second")
     assert site.stack("DELETE", f"{site.path()}/snapshots/{second}").status == 204
     site.run_until_idle()
-    assert sorted(_backup_ids(site)) == backups
+    assert sorted(backup_ids(site)) == backups
     assert site.delete() == "DELETE_COMPLETE"
-    assert _backup_ids(site) == []
+    assert backup_ids(site) == []
     assert site.call("GET", f"/images/{image}", prefix="/image/v2").status == 404
 
 
@@ -243,17 +193,17 @@ def test_restore_brings_back_group_membership(site: OrchestrationHarness) -> Non
 
     site.make(template_of(group=group, **policies))
     scale("up")
-    old_data, first = _write_volumes(site, "then"), _take_snapshot(site, "first")
+    old_data, first = write_volumes(site, "then"), take_snapshot(site, "first")
     scale("down")
-    _restore(site, first)
-    assert _read_volumes(site) == old_data
-    assert len(_disk_ids(site)) == 2
+    restore_snapshot(site, first)
+    assert read_volumes(site) == old_data
+    assert len(disk_ids(site)) == 2
     assert site.stack("DELETE", f"{site.path()}/snapshots/{first}").status == 204
     scale("down")
-    remaining = _disk_ids(site)
+    remaining = disk_ids(site)
     scale("up")
-    assert remaining < _disk_ids(site)
-    assert _read_volumes(site)[0] == b""
+    assert remaining < disk_ids(site)
+    assert read_volumes(site)[0] == b""
 
 
 def test_interrupted_snapshot_leaves_no_backup(site: OrchestrationHarness) -> None:
@@ -266,7 +216,7 @@ def test_interrupted_snapshot_leaves_no_backup(site: OrchestrationHarness) -> No
     assert site.stack("POST", f"{site.path()}/snapshots", {}).status == 200
     site.look()
     assert site.delete() == "DELETE_COMPLETE"
-    assert _backup_ids(site) == []
+    assert backup_ids(site) == []
 
 
 def test_nested_stack_cannot_be_snapshotted_directly(site: OrchestrationHarness) -> None:
@@ -288,25 +238,25 @@ def test_restored_server_boots_from_the_restored_volume(
         SERVER["type"], flavor="f1", networks=[{"network": NETWORK}], block_device_mapping_v2=disks
     )
     site.make(template_of(server=server, disk=DISK | {"properties": given}))
-    first, disks = _take_snapshot(site, "first"), _disk_ids(site)
-    _restore(site, first)
+    first, disks = take_snapshot(site, "first"), disk_ids(site)
+    restore_snapshot(site, first)
     server_detail = site.show(site.resources()["server"]["physical_resource_id"])
     attached = {volume["id"] for volume in server_detail["os-extended-volumes:volumes_attached"]}
-    assert disks != _disk_ids(site) == attached
+    assert disks != disk_ids(site) == attached
 
 
 def test_externally_extended_volume_is_restored(site: OrchestrationHarness) -> None:
     site.make(template_of(disk=DISK))
-    path, body = f"/volumes/{_disk_ids(site).pop()}/action", {"os-extend": {"new_size": 2}}
+    path, body = f"/volumes/{disk_ids(site).pop()}/action", {"os-extend": {"new_size": 2}}
     assert site.call("POST", path, body, prefix="/volume/v3").status == 202
     site.run_until_idle()
-    _restore(site, _take_snapshot(site, "first"))
+    restore_snapshot(site, take_snapshot(site, "first"))
     assert site.resources()["disk"]["attributes"]["size"] == 2
 
 
 def test_snapshot_cannot_be_deleted_during_its_restore(site: OrchestrationHarness) -> None:
     site.make(template_of(disk=DISK))
-    path = f"{site.path()}/snapshots/{_take_snapshot(site, 'first')}"
+    path = f"{site.path()}/snapshots/{take_snapshot(site, 'first')}"
     assert site.stack("POST", f"{path}/restore").status == 202
     assert site.stack("DELETE", path).status == 409
     assert site.made()["stack_status"] == "RESTORE_COMPLETE"
@@ -318,7 +268,7 @@ def test_snapshot_fails_if_a_service_never_responds(
     site.make(template_of(disk=DISK), timeout_mins=5)
     site.service.apps.add(FailingService("/volume", 503))  # type: ignore[arg-type]
     try:
-        _take_snapshot(site, "first", "FAILED")
+        take_snapshot(site, "first", "FAILED")
     finally:
         site.service.apps.add(site.apps["/volume"])
 
@@ -333,4 +283,4 @@ def test_snapshot_fails_if_the_stack_owner_has_left(site: OrchestrationHarness) 
     site.left.clear()
     assert site.stack("DELETE", f"{site.path()}/snapshots/{snapshot_id}").status == 204
     site.run_until_idle()
-    assert _backup_ids(site) == []
+    assert backup_ids(site) == []

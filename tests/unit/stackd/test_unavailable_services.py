@@ -6,21 +6,8 @@ from typing import Any
 
 import pytest
 
-from core.http.message import Request, Response
 from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
-
-BODY = b'{"message": "come back later"}'
-
-
-class FailingService:
-    """Fake service that returns the same error status for every request."""
-
-    def __init__(self, prefix: str, status: int) -> None:
-        self.prefix, self._status = prefix, status
-
-    async def handle(self, request: Request) -> Response:
-        del request
-        return Response(self._status, [("Content-Type", "application/json")], BODY)
+from tests.unit.stackd.failing_service import FailingService
 
 
 def test_stack_waits_out_a_half_hour_service_outage(

@@ -19,10 +19,9 @@ from tests.support.orchestration_harness import (
     resource,
     template_of,
 )
-from tests.unit.stackd.test_restoration import volume_ids
-from tests.unit.stackd.test_rollback_restores import nested_stack
-from tests.unit.stackd.test_schemas import completed_ids, server
-from tests.unit.stackd.test_snapshots import DISK
+from tests.unit.stackd.snapshots import DISK
+from tests.unit.stackd.stack_operations import completed_ids, nested_stack, volume_ids
+from tests.unit.stackd.templates import server
 
 # The properties that force a replacement, for types that hold data or addresses. They match
 # Heat 27, and also CloudFormation for the types that it has.

@@ -8,7 +8,7 @@ import pytest
 
 from core.errors import Refused
 from store.record import ListQuery
-from tests.contract.test_volumes import SMALL_TUNING
+from tests.contract.volume_tuning import SMALL_TUNING
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES
 from tests.support.virtual_time import World, run

@@ -15,11 +15,11 @@ from core.real import RealEnv
 from store.record import ListQuery
 from store.repair.throttle import Throttle
 from store.sweep.orphans import OrphanSweep
-from tests.contract.test_volumes import SMALL_TUNING
+from tests.contract.volume_tuning import SMALL_TUNING
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES, LocalCluster
 from tests.support.virtual_time import World, run
-from tests.unit.proxy_repair.test_repair import repair
+from tests.unit.proxy_repair.replicas import repair
 from volume import removal
 from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys

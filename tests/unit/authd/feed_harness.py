@@ -1,0 +1,67 @@
+"""A proxy's connection to the feed of the identity service."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+from authd import revocations
+from authd.token.lookups import Lookups
+from authd.token.revocation_feed import RevocationFeed
+from core.auth.identity_client import IdentityLink
+from core.auth.keyring import Keyring
+from core.errors import Refused
+from tests.support.identity_harness import IdentityHarness
+
+KEY = b"k" * 32
+PUSH_TIMEOUT_S = 1.0
+
+
+class FeedHarness:
+    """A harness's revocation server on a socket, and one service client connected to it."""
+
+    def __init__(self, site: IdentityHarness) -> None:
+        self.site = site
+        self.address = f"unix:{site.directory}/apid.sock"
+        self.followers: RevocationFeed | None = None
+        keyring = Keyring(site.directory / "keys")
+        keyring.load()
+        self.link = IdentityLink(site.env, self.address, KEY, keyring)
+
+    async def serve(self) -> None:
+        self.followers = RevocationFeed(
+            self.site.authority, KEY, Lookups(self.site.authority).handlers()
+        )
+        await self.followers.listen(self.address)
+
+    def die(self) -> None:
+        assert self.followers is not None
+        self.followers.close()
+        self.site.authority.database.commit_hooks.remove(self.followers._on_commit)
+
+    async def revoke(self, kind: str, key: str) -> None:
+        async with self.site.database.write() as db:
+            await revocations.add(db, kind, key, self.site.env.wall_us())
+
+    async def until_refused(self, token: str) -> None:
+        async with asyncio.timeout(PUSH_TIMEOUT_S):
+            while True:
+                try:
+                    self.link.verify(token)
+                except Refused:
+                    return
+                await asyncio.sleep(0.005)
+
+
+@contextlib.asynccontextmanager
+async def connected_feed(site: IdentityHarness) -> AsyncIterator[FeedHarness]:
+    feed = FeedHarness(site)
+    await feed.serve()
+    feed.link.start()
+    assert await feed.link.wait_synced(5)
+    try:
+        yield feed
+    finally:
+        feed.link.close()
+        feed.die()
