@@ -72,7 +72,7 @@ class VictimCloud:
         self._things = {"domain": self.domain, "project": self.project, "user": self.user}
         self.callers = self._callers()
         for kind in RESOURCE_SPECS:
-            self.thing(kind)
+            self.resource_id(kind)
         for path in ("c", "c/o"):
             reply = self.call(self.victim, "PUT", "object", f"/v1/AUTH_{self.project}/{path}")
             assert reply.status == 201, reply
@@ -229,13 +229,15 @@ class VictimCloud:
 
     # -- Resources --------------------------------------------------------------------------------
 
-    def thing(self, kind: str) -> str:
+    def resource_id(self, kind: str) -> str:
         """Return the ID of the victim's resource of this kind, creating it on first use."""
         if kind not in self._things:
             spec = RESOURCE_SPECS[kind]
             token = self.admin if spec.by_admin else self.victim
-            body = self.filled(spec.body)
-            reply = self.call(token, spec.method, spec.service, self.filled(spec.path), body)
+            body = self.fill_placeholders(spec.body)
+            reply = self.call(
+                token, spec.method, spec.service, self.fill_placeholders(spec.path), body
+            )
             assert reply.status in {200, 201, 202}, (kind, reply.status, reply.body)
             created = reply.body
             if spec.name not in created:
@@ -246,10 +248,10 @@ class VictimCloud:
             # Barbican identifies a resource by its URL, which ends with the ID.
             self._things[kind] = name.rpartition("/")[2] if spec.name.endswith("_ref") else name
             if spec.bytes:
-                path = self.filled(spec.bytes)
+                path = self.fill_placeholders(spec.bytes)
                 assert self.call(token, "PUT", spec.service, path, "bytes").status == 204
             if spec.ready:
-                self._wait(spec.service, self.filled(spec.ready))
+                self._wait(spec.service, self.fill_placeholders(spec.ready))
         return self._things[kind]
 
     def _wait(self, service: str, path: str) -> None:
@@ -265,20 +267,27 @@ class VictimCloud:
             time.sleep(0.05)
         raise AssertionError(f"{path} is not ready")
 
-    def filled(self, value: Any) -> Any:
+    def fill_placeholders(self, value: Any) -> Any:
         """Return `value` with each `<kind>` placeholder replaced by a resource ID."""
         if isinstance(value, str):
-            return PLACEHOLDER.sub(lambda match: self.thing(match[1]), value)
+            return PLACEHOLDER.sub(lambda match: self.resource_id(match[1]), value)
         if isinstance(value, dict):
-            return {self.filled(key): self.filled(item) for key, item in value.items()}
-        return [self.filled(item) for item in value] if isinstance(value, list) else value
+            return {
+                self.fill_placeholders(key): self.fill_placeholders(item)
+                for key, item in value.items()
+            }
+        return (
+            [self.fill_placeholders(item) for item in value] if isinstance(value, list) else value
+        )
 
     def state(self) -> dict[str, Any]:
         """Return the current state of all the victim's resources."""
         responses: dict[str, Any] = {}
         for kind, spec in RESOURCE_SPECS.items():
             token = self.admin if spec.by_admin else self.victim
-            reply = self.call(token, "GET", spec.service, self.filled(f"{spec.path}/<{kind}>"))
+            reply = self.call(
+                token, "GET", spec.service, self.fill_placeholders(f"{spec.path}/<{kind}>")
+            )
             responses[kind] = (reply.status, reply.body)
         listing = f"/v1/AUTH_{self.project}/c?format=json"
         responses["objects"] = self.call(self.victim, "GET", "object", listing)[::2]

@@ -51,14 +51,14 @@ GRANTS: dict[str, Callable[[Scene], Probe]] = {}
 class Scene:
     """A project, and the member who issues the grants. Each has a domain of its own."""
 
-    def __init__(self, site: Tenants, webhook: Webhook) -> None:
-        self.site, self.webhook = site, webhook
-        self.project_domain, self.user_domain = site.create("domain"), site.create("domain")
-        self.project = site.create("project", domain_id=self.project_domain)
-        self.user, self.token = site.user(self.project, domain=self.user_domain)
-        self.outsider_project = site.create("project")
-        self.outsider = site.user(self.outsider_project)[0]
-        self.end_s = site.env.wall_us() // 1_000_000 + LIFETIME_S
+    def __init__(self, harness: Tenants, webhook: Webhook) -> None:
+        self.harness, self.webhook = harness, webhook
+        self.project_domain, self.user_domain = harness.create("domain"), harness.create("domain")
+        self.project = harness.create("project", domain_id=self.project_domain)
+        self.user, self.token = harness.user(self.project, domain=self.user_domain)
+        self.outsider_project = harness.create("project")
+        self.outsider = harness.user(self.outsider_project)[0]
+        self.end_s = harness.env.wall_us() // 1_000_000 + LIFETIME_S
         self.end = format_seconds(self.end_s * 1_000_000)
         self.bucket = uuid.uuid4().hex
         self.container = f"/v1/AUTH_{self.project}/{self.bucket}"
@@ -67,15 +67,17 @@ class Scene:
         self.ok("PUT", f"objects:{self.container}/o", b"data")
 
     def ok(self, *request: Any) -> Any:
-        return self.site.ok(self.token, *request)
+        return self.harness.ok(self.token, *request)
 
     def works(self, *request: Any, token: str = "") -> bool:
-        status = self.site.call(token, *request).status
+        status = self.harness.call(token, *request).status
         assert status < 300 or status in {400, 401, 403, 404}, (request, status)
         return status < 300
 
     def outsider_token(self) -> str:
-        return self.site.run(self.site.identity.issue_token(self.outsider_project, self.outsider))
+        return self.harness.run(
+            self.harness.identity.issue_token(self.outsider_project, self.outsider)
+        )
 
     def ec2_key(self) -> Account:
         path = f"/identity/v3/users/{self.user}/credentials/OS-EC2"
@@ -83,7 +85,7 @@ class Scene:
         return Account(key["access"], key["secret"], "region")
 
     def presign(self, key: Account, **query: str) -> str:
-        now_us, path = self.site.env.wall_us(), f"/{self.bucket}/o"
+        now_us, path = self.harness.env.wall_us(), f"/{self.bucket}/o"
         options: Any = {"query": query, "life_s": LIFETIME_S, "now_us": now_us}
         url = signed_url(key, "GET", "http://cloud.test", path, **options)
         return url.replace("http://cloud.test", "objects:")
@@ -105,25 +107,25 @@ class Scene:
             document_of(Action="sts:AssumeRole", Principal={"Service": principal}),
             principal,
         )
-        role = self.site.iam(
+        role = self.harness.iam(
             self.project, "CreateRole", RoleName=name, AssumeRolePolicyDocument=trust
         )
         policy = {"PolicyName": "p", "PolicyDocument": document_of(Action="s3:*", Resource="*")}
-        self.site.iam(self.project, "PutRolePolicy", RoleName=name, **policy)
+        self.harness.iam(self.project, "PutRolePolicy", RoleName=name, **policy)
         return role["Role"]["RoleId"]
 
     def server(self) -> dict[str, Any]:
         row = {"id": str(uuid.uuid4()), "project_id": self.project, "vm_state": "active"}
         row["flavor"] = {"extra_specs": {}}
-        self.site.insert(server, **row, host="host", number=next(_SERVER_NUMBERS))
+        self.harness.insert(server, **row, host="host", number=next(_SERVER_NUMBERS))
         return self.transact(lambda db: rows.by_id(db, server, row["id"]))
 
     def transact(self, query: Any) -> Any:
         async def run() -> Any:
-            async with self.site.database.write() as db:
+            async with self.harness.database.write() as db:
                 return await query(db)
 
-        return self.site.run(run())
+        return self.harness.run(run())
 
     def share(self, queue: str, *paths: str, methods: tuple[str, ...]) -> dict[str, Any]:
         scope = {"paths": paths, "methods": methods, "expires": self.end}
@@ -134,19 +136,19 @@ class Scene:
         events = queue_events.BucketEvents(
             self.project, topic, self.project, "arn:aws:s3:::b", ["m"]
         )
-        self.site.run(queue_events.send_events(self.site.queues, events))
+        self.harness.run(queue_events.send_events(self.harness.queues, events))
 
     def subscribe(self, name: str) -> tuple[str, str, str]:
         """Subscribe a URL to a new topic. Return the topic, the URL and the confirmation link."""
-        topic = self.site.sns(self.token, "CreateTopic", Name=name)["TopicArn"]
+        topic = self.harness.sns(self.token, "CreateTopic", Name=name)["TopicArn"]
         url = f"https://example.com/{name}/{self.project}"
-        self.site.sns(self.token, "Subscribe", TopicArn=topic, Protocol="https", Endpoint=url)
-        return topic, url, sns_target(self.site.deliveries_to(url)[0]["SubscribeURL"])
+        self.harness.sns(self.token, "Subscribe", TopicArn=topic, Protocol="https", Endpoint=url)
+        return topic, url, sns_target(self.harness.deliveries_to(url)[0]["SubscribeURL"])
 
     def handle(self, attribute: str, **properties: str) -> str:
         handle = {"type": "OS::Heat::WaitConditionHandle", "properties": properties}
         outputs = {"o": {"value": {"get_attr": ["h", attribute]}}}
-        stack = self.site.stack(
+        stack = self.harness.stack(
             self.token, self.project, {"resources": {"h": handle}, "outputs": outputs}
         )
         return self.ok("GET", stack)["stack"]["outputs"][0]["output_value"]
@@ -176,7 +178,7 @@ def application_credential(scene: Scene) -> Probe:
     path = f"/identity/v3/users/{scene.user}/application_credentials"
     created = scene.ok("POST", path, body)["application_credential"]
     proof = {"id": created["id"], "secret": created["secret"]}
-    return lambda: bool(scene.site.log_in("application_credential", proof))
+    return lambda: bool(scene.harness.log_in("application_credential", proof))
 
 
 @grant("Trust")
@@ -187,7 +189,7 @@ def trust(scene: Scene) -> Probe:
         "POST", "/identity/v3/OS-TRUST/trusts", {"trust": body | {"expires_at": scene.end}}
     )
     scope = {"OS-TRUST:trust": {"id": created["trust"]["id"]}}
-    return lambda: bool(scene.site.log_in("token", {"id": scene.outsider_token()}, scope))
+    return lambda: bool(scene.harness.log_in("token", {"id": scene.outsider_token()}, scope))
 
 
 @grant("EC2 credential")
@@ -205,29 +207,29 @@ def scoped_key(scene: Scene) -> Probe:
 
 @grant("STS session")
 def sts_session(scene: Scene) -> Probe:
-    signer = scene.site.run(scene.site.link.access_key(scene.ec2_key().access_key))
-    return scene.session_probe(sessions.issue_session(scene.site.authority, signer, LIFETIME_S))
+    signer = scene.harness.run(scene.harness.link.access_key(scene.ec2_key().access_key))
+    return scene.session_probe(sessions.issue_session(scene.harness.authority, signer, LIFETIME_S))
 
 
 @grant("IAM user's key")
 def iam_key(scene: Scene) -> Probe:
     policy = {"PolicyName": "p", "PolicyDocument": document_of(Action="s3:*", Resource="*")}
-    scene.site.iam(scene.project, "CreateUser", UserName="u")
-    scene.site.iam(scene.project, "PutUserPolicy", UserName="u", **policy)
-    key = scene.site.iam(scene.project, "CreateAccessKey", UserName="u")["AccessKey"]
+    scene.harness.iam(scene.project, "CreateUser", UserName="u")
+    scene.harness.iam(scene.project, "PutUserPolicy", UserName="u", **policy)
+    key = scene.harness.iam(scene.project, "CreateAccessKey", UserName="u")["AccessKey"]
     return scene.key_probe(Account(key["AccessKeyId"], key["SecretAccessKey"], "region"))
 
 
 @grant("Instance profile key")
 def instance_key(scene: Scene) -> Probe:
-    site, principal, row = scene.site, instance_metadata.PRINCIPAL, scene.server()
+    harness, principal, row = scene.harness, instance_metadata.PRINCIPAL, scene.server()
     role_id, name = scene.role(principal), {"InstanceProfileName": "p"}
-    profile = site.iam(scene.project, "CreateInstanceProfile", **name)["InstanceProfile"]
-    site.iam(scene.project, "AddRoleToInstanceProfile", RoleName=principal, **name)
+    profile = harness.iam(scene.project, "CreateInstanceProfile", **name)["InstanceProfile"]
+    harness.iam(scene.project, "AddRoleToInstanceProfile", RoleName=principal, **name)
     data = {"association": {"Id": profile["InstanceProfileId"], "Uuid": "a"}}
-    site.insert(record, project_id=scene.project, id=row["id"], data=data)
+    harness.insert(record, project_id=scene.project, id=row["id"], data=data)
     text = instance_metadata._grant(row["id"], data, {"id": role_id})
-    issued = site.identity.issue_service_session(principal, text, role_id, "i", LIFETIME_S)
+    issued = harness.identity.issue_service_session(principal, text, role_id, "i", LIFETIME_S)
     return scene.session_probe(issued)
 
 
@@ -239,8 +241,8 @@ def spark_key(scene: Scene) -> Probe:
         "role_id": scene.role(roles.PRINCIPAL),
     }
     plan = {"issuer": Issuer(scene.project, scene.user).encode()}
-    scene.site.insert(job_run, **run, project_id=scene.project, phase="running", plan=plan)
-    issue = scene.site.identity.issue_service_session
+    scene.harness.insert(job_run, **run, project_id=scene.project, phase="running", plan=plan)
+    issue = scene.harness.identity.issue_service_session
     return scene.session_probe(
         issue(roles.PRINCIPAL, run["grant_id"], run["role_id"], "r", LIFETIME_S)
     )
@@ -291,7 +293,7 @@ def zaqar_url(scene: Scene) -> Probe:
         path = "/messaging/v2/queues/shared/messages"
         works = scene.works("GET", path, None, url_headers(shared))
         try:  # An alarm action presents the same URL to the internal API.
-            scene.site.run(queue_events.send_document(scene.site.queues, document))
+            scene.harness.run(queue_events.send_document(scene.harness.queues, document))
         except Refused:
             return works
         return True
@@ -304,18 +306,18 @@ def zaqar_subscription(scene: Scene) -> Probe:
     url, path = f"https://example.com/zaqar/{scene.project}", "/messaging/v2/queues/q/subscriptions"
     scene.ok("POST", path, {"subscriber": f"{url}/token", "ttl": LIFETIME_S})
     headers = url_headers(scene.share("q", "subscriptions", methods=("POST",)))
-    scene.site.ok("", "POST", path, {"subscriber": f"{url}/signed", "ttl": 10**9}, headers)
+    scene.harness.ok("", "POST", path, {"subscriber": f"{url}/signed", "ttl": 10**9}, headers)
     of_alarm = queue_events.Document(
         scene.project, "q", "m", 0, None, (f"{url}/alarm",), LIFETIME_S, scene.user
     )
-    scene.site.run(queue_events.send_document(scene.site.queues, of_alarm))
-    assert scene.site.deliveries_to(f"{url}/alarm")
+    scene.harness.run(queue_events.send_document(scene.harness.queues, of_alarm))
+    assert scene.harness.deliveries_to(f"{url}/alarm")
 
     def probe() -> bool:
-        scene.site.posted.clear()
-        scene.site.run(queue_events.post_document(scene.site.queues, scene.project, "q", "m"))
+        scene.harness.posted.clear()
+        scene.harness.run(queue_events.post_document(scene.harness.queues, scene.project, "q", "m"))
         results = {
-            bool(scene.site.deliveries_to(f"{url}/{by}")) for by in ("token", "signed", "alarm")
+            bool(scene.harness.deliveries_to(f"{url}/{by}")) for by in ("token", "signed", "alarm")
         }
         (works,) = results
         return works
@@ -326,11 +328,11 @@ def zaqar_subscription(scene: Scene) -> Probe:
 @grant("SNS subscription")
 def sns_subscription(scene: Scene) -> Probe:
     topic, url, confirmation = scene.subscribe("confirmed")
-    scene.site.ok("", "GET", confirmation)
+    scene.harness.ok("", "GET", confirmation)
 
     def probe() -> bool:
         scene.publish(topic)
-        return bool(scene.site.deliveries_to(url))
+        return bool(scene.harness.deliveries_to(url))
 
     return probe
 
@@ -338,9 +340,9 @@ def sns_subscription(scene: Scene) -> Probe:
 @grant("SNS confirmation and unsubscribe links")
 def sns_links(scene: Scene) -> Probe:
     topic, url, confirmation = scene.subscribe("links")
-    scene.site.ok("", "GET", confirmation)
+    scene.harness.ok("", "GET", confirmation)
     scene.publish(topic)
-    cancellation = sns_target(scene.site.deliveries_to(url)[0]["UnsubscribeURL"])
+    cancellation = sns_target(scene.harness.deliveries_to(url)[0]["UnsubscribeURL"])
 
     def probe() -> bool:
         (works,) = {scene.works("GET", link) for link in (cancellation, confirmation)}
@@ -359,11 +361,14 @@ def signal_url(scene: Scene) -> Probe:
 def stack_user(scene: Scene) -> Probe:
     login = json.loads(scene.handle("signal", signal_transport="ZAQAR_SIGNAL"))
     proof = {"user": {"id": login["user_id"], "password": login["password"]}}
-    token, path = scene.site.log_in("password", proof), f"/messaging/v2/queues/{login['queue_id']}"
+    token, path = (
+        scene.harness.log_in("password", proof),
+        f"/messaging/v2/queues/{login['queue_id']}",
+    )
 
     def probe() -> bool:
         works = scene.works("GET", f"{path}/messages", token=token)
-        assert bool(scene.site.log_in("password", proof)) == works
+        assert bool(scene.harness.log_in("password", proof)) == works
         return works
 
     return probe
@@ -374,13 +379,13 @@ def alarm_action(scene: Scene) -> Probe:
     body = {"name": "a", "type": "event", "event_rule": {"event_type": "none"}}
     created = scene.ok("POST", "/alarming/v2/alarms", body | {"alarm_actions": [scene.webhook.url]})
     alarm = scene.transact(lambda db: rows.by_id(db, alarms.TABLE, created["alarm_id"]))
-    service, decision = scene.site.context.require(MeterService), Decision("alarm", "test", {})
+    service, decision = scene.harness.context.require(MeterService), Decision("alarm", "test", {})
 
     def probe() -> bool:
-        scene.webhook.told.clear()
+        scene.webhook.received.clear()
         scene.transact(lambda db: notifier.queue_actions(db, service, alarm, decision))
-        scene.site.until(lambda: not scene.transact(lambda db: rows.count(db, alarm_job)))
-        return bool(scene.webhook.told)
+        scene.harness.until(lambda: not scene.transact(lambda db: rows.count(db, alarm_job)))
+        return bool(scene.webhook.received)
 
     return probe
 
@@ -390,7 +395,7 @@ def volume_transfer(scene: Scene) -> Probe:
     def offer() -> Any:
         volume_id = scene.ok("POST", "/volume/v3/volumes", {"volume": {"size": 1}})["volume"]["id"]
         path = f"/volume/v3/volumes/{volume_id}"
-        scene.site.until(lambda: scene.ok("GET", path)["volume"]["status"] == "available")
+        scene.harness.until(lambda: scene.ok("GET", path)["volume"]["status"] == "available")
         body = {"transfer": {"volume_id": volume_id}}
         return scene.ok("POST", "/volume/v3/os-volume-transfer", body)["transfer"]
 
@@ -406,8 +411,8 @@ def volume_transfer(scene: Scene) -> Probe:
 
 @grant("Server console token")
 def console_token(scene: Scene) -> Probe:
-    site, opened, row = scene.site, [], scene.server()
-    service, identity = site.context.require(ComputeService), site.link.verify(scene.token)
+    harness, opened, row = scene.harness, [], scene.server()
+    service, identity = harness.context.require(ComputeService), harness.link.verify(scene.token)
     token = scene.transact(lambda db: consoles.create_token(db, service, identity, row, "serial"))
 
     def console(*arguments: str) -> None:
@@ -418,11 +423,11 @@ def console_token(scene: Scene) -> Probe:
         pass
 
     service = dataclasses.replace(service, agents=SimpleNamespace(console=console))
-    proxy = ConsoleProxy(service, site.identity.revoked.revoked)
+    proxy = ConsoleProxy(service, harness.identity.revoked.revoked)
 
     def probe() -> bool:
         opened.clear()
-        site.run(proxy._relay("serial", token, SimpleNamespace(close=close)))
+        harness.run(proxy._relay("serial", token, SimpleNamespace(close=close)))
         return bool(opened)
 
     return probe
@@ -430,7 +435,7 @@ def console_token(scene: Scene) -> Probe:
 
 @grant("Console login link")
 def login_link(scene: Scene) -> Probe:
-    browser = ConsoleUser(scene.site, "", PASSWORD)  # Not logged in.
+    browser = ConsoleUser(scene.harness, "", PASSWORD)  # Not logged in.
     browser.headers = {"x-auth-token": scene.token}
     links = [json.loads(browser.post("/console/ticket").text)["url"] for _ in range(2)]
     browser.headers = {}

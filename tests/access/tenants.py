@@ -32,7 +32,7 @@ from tests.support.console_harness import POLL_INTERVAL_S, POLLS_MAX, ConsoleHar
 
 PASSWORD = "correct horse battery"
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}
-SNS_SITE = "http://cloud.test:8080"
+SNS_URL = "http://cloud.test:8080"
 
 
 class Reply(NamedTuple):
@@ -46,9 +46,9 @@ class Reply(NamedTuple):
 class InProcessLink(IdentityLink):
     """The identity client of the proxy and the queue daemon, with its caches but no socket."""
 
-    def __init__(self, site: ConsoleHarness) -> None:
-        super().__init__(site.env, "unused", b"", site.authority.keyring)
-        self._handlers = Lookups(site.authority).handlers()
+    def __init__(self, harness: ConsoleHarness) -> None:
+        super().__init__(harness.env, "unused", b"", harness.authority.keyring)
+        self._handlers = Lookups(harness.authority).handlers()
         self._synced.set()
 
     async def _call(self, operation: int, call: msgspec.Struct) -> tuple[int, bytes]:
@@ -77,7 +77,7 @@ class Tenants(ConsoleHarness):
             if task.get_coro().__qualname__ != "Worker.run_forever":
                 task.cancel()
         daemon = self.queues.service
-        daemon.site = SNS_SITE
+        daemon.site = SNS_URL
         daemon.workers.append(DeliveryWorker(daemon, self.store.authenticator, self._post))
         self._roles = {row["name"]: row["id"] for row in self.admin("GET", "roles")["roles"]}
 
@@ -112,7 +112,7 @@ class Tenants(ConsoleHarness):
         if data:
             request.body.feed(data)
         request.body.finish()
-        response = await self.site.apis(request)
+        response = await self.console_context.apis(request)
         headers = {name.lower(): value for name, value in response.headers}
         return response.status, headers, await read_response_body(response)
 

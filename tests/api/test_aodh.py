@@ -26,9 +26,9 @@ SUITE = "telemetry_tempest_plugin.aodh"
 def served(tmp_path: Path) -> Iterator[ServedHarness]:
     """The API, served on a dedicated port."""
     (tmp_path / "site").mkdir()
-    site = ServedHarness(TelemetryHarness(tmp_path / "site"), alarming="/alarming")
-    yield site
-    site.close()
+    harness = ServedHarness(TelemetryHarness(tmp_path / "site"), alarming="/alarming")
+    yield harness
+    harness.close()
 
 
 def test_aodh_live_suite_passes(served: ServedHarness, tools: Path, tmp_path: Path) -> None:
@@ -67,7 +67,7 @@ def test_aodhclient_functional_tests_pass(
 
 def test_threshold_alarm_scenario_with_real_metrics(served: ServedHarness, tools: Path) -> None:
     """Runs the Aodh and Gnocchi scenario from OpenStack's telemetry suite."""
-    token = served.site.token("admin")
+    token = served.harness.token("admin")
     env = {
         "PATH": os.environ["PATH"],
         "ADMIN_TOKEN": token,

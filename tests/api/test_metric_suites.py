@@ -74,16 +74,16 @@ def tools() -> Path:
 
 def test_openstack_live_suite_passes(tools: Path, tmp_path: Path) -> None:
     """All tests run with an administrator's token."""
-    site = TelemetryHarness(tmp_path)
+    harness = TelemetryHarness(tmp_path)
     variables = {
         "GNOCCHI_SERVICE_URL": "{url}",
-        "GNOCCHI_SERVICE_TOKEN": site.token("admin"),
+        "GNOCCHI_SERVICE_TOKEN": harness.token("admin"),
         "GNOCCHI_AUTHORIZATION": "not used",
     }
     tests = "telemetry_tempest_plugin/scenario/gnocchi_gabbits"
-    server = ApiServer(site.apps["/metric"].handle)
-    output = site.run(gabbi(server, tools / "python", tests, **variables))
-    site.close()
+    server = ApiServer(harness.apps["/metric"].handle)
+    output = harness.run(gabbi(server, tools / "python", tests, **variables))
+    harness.close()
     assert FAILED.findall(output) == []
     assert "Ran 97 tests" in output
 
@@ -94,16 +94,16 @@ def run_gabbi_file(python: Path, file: Path, directory: Path) -> str:
     tests.mkdir(parents=True)
     shutil.copy(file, tests)
     (directory / "metric.yaml").write_text('"create resource": ""')  # As in Gnocchi.
-    site = GnocchiHarness(directory)
-    site.run(delete_defaults(site))
-    output: str = site.run(gabbi(ApiServer(site.app.handle), python, tests))
-    site.close()
+    harness = GnocchiHarness(directory)
+    harness.run(delete_defaults(harness))
+    output: str = harness.run(gabbi(ApiServer(harness.app.handle), python, tests))
+    harness.close()
     return output
 
 
-async def delete_defaults(site: GnocchiHarness) -> None:
+async def delete_defaults(harness: GnocchiHarness) -> None:
     """Delete the default archive policies, rules and resource types."""
-    async with site.database.write() as db:
+    async with harness.database.write() as db:
         for table in (tables.archive_policy_rule, tables.archive_policy):
             await rows.delete(db, table, table.c.name != "")
         await rows.delete(db, tables.resource_type, tables.resource_type.c.name != "generic")

@@ -247,7 +247,7 @@ def judge(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ReferencePrometh
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
     harness = TelemetryHarness(tmp_path_factory.mktemp("meters"))
     response = harness.call(
         "POST",
@@ -286,7 +286,7 @@ def sort_series(data: Any, query: str) -> Any:
 
 @pytest.mark.parametrize("query", QUERIES)
 def test_query_result_matches_prometheus(
-    judge: ReferencePrometheus, site: TelemetryHarness, query: str
+    judge: ReferencePrometheus, harness: TelemetryHarness, query: str
 ) -> None:
     instant_query = {"query": query, "time": START_S + 2000.5}
     range_query = {"query": query, "start": START_S - 100, "end": END_S + 400, "step": "47"}
@@ -296,7 +296,7 @@ def test_query_result_matches_prometheus(
     ):
         target = f"{path}?{urlencode(parameters)}"
         status, raw = judge.request(target)
-        expected, reply = json.loads(raw), site.call("GET", target, prefix="/prometheus")
+        expected, reply = json.loads(raw), harness.call("GET", target, prefix="/prometheus")
         assert reply.status == status, (expected, reply)
         if status != 200:
             assert reply.body["errorType"] == expected["errorType"]

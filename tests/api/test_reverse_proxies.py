@@ -71,18 +71,18 @@ class ReverseProxySetup:
         path = self.directory / f"{server}.conf"
         blocks = self.configuration(server)
         if server == "nginx":
-            sites, snippet = blocks
+            servers, snippet = blocks
             (self.directory / "ringstack.conf").write_text(snippet)
-            sites = sites.replace("snippets/", f"{self.directory}/")
+            servers = servers.replace("snippets/", f"{self.directory}/")
             path.write_text(
                 f"user root; daemon off; pid {self.directory}/nginx.pid; error_log stderr;"
-                f" events {{}} http {{ access_log off; {sites} }}"
+                f" events {{}} http {{ access_log off; {servers} }}"
             )
             return ["nginx", "-c", path]
         if server == "caddy":
             files = f"tls {self.certificate} {self.key}"
-            sites = blocks[0].replace("reverse_proxy", f"{files}\n    reverse_proxy")
-            path.write_text("{\n admin off\n auto_https disable_redirects\n}\n" + sites)
+            servers = blocks[0].replace("reverse_proxy", f"{files}\n    reverse_proxy")
+            path.write_text("{\n admin off\n auto_https disable_redirects\n}\n" + servers)
             return ["caddy", "run", "--adapter", "caddyfile", "--config", path]
         path.write_text(blocks[0])
         return ["haproxy", "-db", "-f", path]

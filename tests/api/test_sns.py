@@ -13,7 +13,7 @@ import pytest
 import requests
 
 from tests.support.running_cloud import RunningCloud
-from tests.support.sns_site import verify_signature
+from tests.support.sns_harness import verify_signature
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 TIMEOUT_S = 60

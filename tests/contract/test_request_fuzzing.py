@@ -54,37 +54,37 @@ Call = Callable[[str, str, Any], Any]
 
 
 def network_target(directory: Path) -> tuple[Any, Call, list[Any]]:
-    site = NetworkHarness(directory)
+    harness = NetworkHarness(directory)
     valid_requests = [("POST", f"/v2.0/{plural}", body) for plural, body in NETWORK.items()]
     return (
-        site,
-        lambda method, path, body: site.call(method, f"/{path}", body, who="admin"),
+        harness,
+        lambda method, path, body: harness.call(method, f"/{path}", body, who="admin"),
         valid_requests,
     )
 
 
 def compute_target(directory: Path) -> tuple[Any, Call, list[Any]]:
-    site = ComputeHarness(directory)
+    harness = ComputeHarness(directory)
     valid_requests = [("POST", "/v2.1/servers", {"server": SERVER})]
     return (
-        site,
-        lambda *arguments: site.call(*arguments, who="admin", prefix="/compute"),
+        harness,
+        lambda *arguments: harness.call(*arguments, who="admin", prefix="/compute"),
         valid_requests,
     )
 
 
 def identity_target(directory: Path) -> tuple[Any, Call, list[Any]]:
-    site = IdentityHarness(directory)
-    token = site.token("system")
+    harness = IdentityHarness(directory)
+    token = harness.token("system")
     return (
-        site,
-        lambda *arguments: site.call(*arguments, token=token),
+        harness,
+        lambda *arguments: harness.call(*arguments, token=token),
         [("POST", "/v3/users", USER)],
     )
 
 
 def image_target(directory: Path) -> tuple[Any, Call, list[Any]]:
-    site = ImageHarness(directory)
+    harness = ImageHarness(directory)
     valid_requests = [
         ("POST", "/v2/images", IMAGE_BODY),
         ("PATCH", "/v2/images/{image_id}", [{"op": "add", "path": "/a~1b", "value": "x"}]),
@@ -92,9 +92,9 @@ def image_target(directory: Path) -> tuple[Any, Call, list[Any]]:
 
     def call(method: str, path: str, body: Any) -> Any:
         headers = PATCH if method == "PATCH" else None
-        return site.call(method, path, body, who="admin", headers=headers)
+        return harness.call(method, path, body, who="admin", headers=headers)
 
-    return site, call, valid_requests
+    return harness, call, valid_requests
 
 
 @pytest.mark.parametrize("make", [network_target, compute_target, identity_target, image_target])
@@ -102,11 +102,11 @@ def test_fuzzed_requests_cause_no_server_error(
     make: Callable[[Path], tuple[Any, Call, list[Any]]], tmp_path: Path
 ) -> None:
     """Requests run as an administrator, to reach the most code."""
-    site, call, valid_requests = make(tmp_path)
-    fuzzer = ApiFuzzer(5, site.app.table.routes, valid_requests)
+    harness, call, valid_requests = make(tmp_path)
+    fuzzer = ApiFuzzer(5, harness.app.table.routes, valid_requests)
     for _ in range(REQUEST_COUNT):
         request_args = fuzzer.request()
         reply = call(*request_args)
         assert reply.status < 500 or reply.status == 501, request_args
         fuzzer.learn(reply.body)
-    site.close()
+    harness.close()

@@ -29,7 +29,7 @@ def api_request(
         "Content-Type": content_type,
         **extra_headers,
     }
-    with urlopen(Asked(client.site + path, data, headers, method=method), timeout=60) as response:
+    with urlopen(Asked(client.origin + path, data, headers, method=method), timeout=60) as response:
         return json.loads(response.read() or b"null")
 
 
@@ -46,40 +46,46 @@ def add_user(
     return login_details(admin.post(path, name=name, role=role))["Password"]
 
 
-def api_context(site: ConsoleHarness, user: ConsoleUser) -> PageRequest:
-    context = PageRequest(site.site, Request("GET", "/", "", {b"host": b"cloud.test"}), {})
+def api_context(harness: ConsoleHarness, user: ConsoleUser) -> PageRequest:
+    context = PageRequest(
+        harness.console_context, Request("GET", "/", "", {b"host": b"cloud.test"}), {}
+    )
     context.set_session(Session(user.token, "", "", "", ""))
     return context
 
 
-def create_server(site: ConsoleHarness, user: ConsoleUser) -> str:
+def create_server(harness: ConsoleHarness, user: ConsoleUser) -> str:
     """Create a server and return its ID. It finds no host, but still has a page."""
-    project = site.call_api(user, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
+    project = harness.call_api(user, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
     prefix = VOLUME.format(project)
-    disk = site.call_api(user, "POST", f"{prefix}/volumes", {"volume": {"size": 1}}).body["volume"]
+    disk = harness.call_api(user, "POST", f"{prefix}/volumes", {"volume": {"size": 1}}).body[
+        "volume"
+    ]
     user.until("/console/volumes", "available")
     boot = {"uuid": disk["id"], "source_type": "volume", "destination_type": "volume"}
     flavor_fields = {"name": "small", "vcpus": 1, "ram": 64, "disk": 0}
-    flavor = site.call_api(
-        ConsoleUser(site), "POST", f"{COMPUTE}/flavors", {"flavor": flavor_fields}
+    flavor = harness.call_api(
+        ConsoleUser(harness), "POST", f"{COMPUTE}/flavors", {"flavor": flavor_fields}
     ).body["flavor"]["id"]
     attributes: dict[str, Any] = {"name": "web", "flavorRef": flavor, "networks": []}
     attributes["block_device_mapping_v2"] = [{**boot, "boot_index": 0}]
-    site.call_api(
+    harness.call_api(
         user,
         "POST",
         f"{prefix}/volumes/{disk['id']}/action",
         {"os-set_bootable": {"bootable": True}},
     )
-    reply = site.call_api(user, "POST", f"{COMPUTE}/servers", {"server": attributes})
+    reply = harness.call_api(user, "POST", f"{COMPUTE}/servers", {"server": attributes})
     assert reply.status == 202, reply
     return str(reply.body["server"]["id"])
 
 
-def store_measures(site: ConsoleHarness, server: str, meter: str, *values: float) -> None:
+def store_measures(harness: ConsoleHarness, server: str, meter: str, *values: float) -> None:
     """Store `values` as if the host had reported them once a minute until now."""
-    admin = ConsoleUser(site)
-    project = site.call_api(ConsoleUser(site, "demo", "demo"), "GET", "/identity/v3/auth/projects")
+    admin = ConsoleUser(harness)
+    project = harness.call_api(
+        ConsoleUser(harness, "demo", "demo"), "GET", "/identity/v3/auth/projects"
+    )
     resource = {
         "id": server,
         "project_id": project.body["projects"][0]["id"],
@@ -89,14 +95,15 @@ def store_measures(site: ConsoleHarness, server: str, meter: str, *values: float
         "flavor_name": "small",
         "metrics": {meter: {"archive_policy_name": "medium"}},
     }
-    created = site.call_api(admin, "POST", f"{METRIC}/resource/instance", resource)
+    created = harness.call_api(admin, "POST", f"{METRIC}/resource/instance", resource)
     assert created.status == 201, created
-    now_s = site.env.wall_us() / 1_000_000 - 5
+    now_s = harness.env.wall_us() / 1_000_000 - 5
     measures = [
         {"timestamp": now_s - 60 * minutes_ago, "value": value}
         for minutes_ago, value in enumerate(reversed(values))
     ]
     metric = created.body["metrics"][meter]
     assert (
-        site.call_api(admin, "POST", f"{METRIC}/metric/{metric}/measures", measures).status == 202
+        harness.call_api(admin, "POST", f"{METRIC}/metric/{metric}/measures", measures).status
+        == 202
     )

@@ -9,16 +9,16 @@ from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.tls_certificates import self_signed
 
 
-def apply_changes(site: ConsoleHarness) -> None:
+def apply_changes(harness: ConsoleHarness) -> None:
     """End the pending changes of all load balancers, as their hosts' reports would."""
-    site.run(FakeHost(site.context.require(Service)).settle())
+    harness.run(FakeHost(harness.context.require(Service)).settle())
 
 
-def change(site: ConsoleHarness, user: ConsoleUser, path: str, **fields: str) -> LoadedPage:
+def change(harness: ConsoleHarness, user: ConsoleUser, path: str, **fields: str) -> LoadedPage:
     """Submit a form that must succeed, apply the change, and return the reloaded next page."""
     page = user.post(path, **fields)
     assert page.status == 200, page.main
-    apply_changes(site)
+    apply_changes(harness)
     return user.get(page.path)
 
 

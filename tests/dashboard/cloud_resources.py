@@ -108,7 +108,7 @@ class CloudResources:
         [resource_id] = (resource["id"] for resource in self.all(kind) if resource["name"] == name)
         return str(resource_id)
 
-    def make(self, kind: str, wrapper: str, **attributes: Any) -> str:
+    def create(self, kind: str, wrapper: str, **attributes: Any) -> str:
         """Create a resource, wait until none of its kind is in transition, and return its ID."""
         path = LIST_PATHS[kind].removesuffix("/detail")
         created = self.api_request("POST", path, {wrapper: attributes} if wrapper else attributes)

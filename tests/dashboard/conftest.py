@@ -32,7 +32,7 @@ def admin(cloud: RunningCloud) -> ConsoleClient:
 
 
 @pytest.fixture
-def own_site(tmp_path: Path) -> Iterator[ConsoleHarness]:
+def private_harness(tmp_path: Path) -> Iterator[ConsoleHarness]:
     """An in-process control plane that a single test may modify freely."""
     harness = ConsoleHarness(tmp_path, objects=True)
     yield harness

@@ -39,11 +39,11 @@ class LoadedPage(NamedTuple):
 
 
 class ConsoleClient:
-    """A console session with its own cookie jar. `site` is the console's origin."""
+    """A console session with its own cookie jar. `origin` is the console's origin."""
 
     def __init__(self, cloud: RunningCloud) -> None:
-        self.site = cloud.env["OS_AUTH_URL"].removesuffix("/identity/v3")
-        self.cookie_name = cookie_name_for(self.site)
+        self.origin = cloud.env["OS_AUTH_URL"].removesuffix("/identity/v3")
+        self.cookie_name = cookie_name_for(self.origin)
         self._cookies = CookieJar()
         self._opener = build_opener(HTTPCookieProcessor(self._cookies))
 
@@ -53,7 +53,7 @@ class ConsoleClient:
 
     def plant(self, name: str, value: str, path: str) -> None:
         """Set a cookie as a page on another port of the same host could."""
-        host = urlsplit(self.site).hostname or ""
+        host = urlsplit(self.origin).hostname or ""
         self._cookies.set_cookie(
             Cookie(
                 0, name, value, None, False, host, False, False, path, True, False, None, False,
@@ -63,21 +63,21 @@ class ConsoleClient:
 
     def get(self, path: str, **headers: str) -> LoadedPage:
         """Send a GET request and follow redirects."""
-        return self._send(Request(self.site + path, headers=headers))
+        return self._send(Request(self.origin + path, headers=headers))
 
     def post(self, path: str, origin: str = "", **fields: str | list[str]) -> LoadedPage:
         """Submit a form, by default from the console's origin."""
         data = urlencode(fields, doseq=True).encode()
-        return self.send(path, data, {"Origin": origin or self.site})
+        return self.send(path, data, {"Origin": origin or self.origin})
 
     def send(self, path: str, data: bytes, headers: dict[str, str]) -> LoadedPage:
         """Send a POST request with only the given headers."""
-        return self._send(Request(self.site + path, data, headers))
+        return self._send(Request(self.origin + path, data, headers))
 
     def sign(self, bucket: str, *uploads: dict[str, Any]) -> LoadedPage:
         """Request signed upload URLs, as the page's script does."""
-        headers = {"Origin": self.site, "Content-Type": "application/json"}
-        url = f"{self.site}/console/bucket/{bucket}/sign"
+        headers = {"Origin": self.origin, "Content-Type": "application/json"}
+        url = f"{self.origin}/console/bucket/{bucket}/sign"
         return self._send(Request(url, json.dumps(uploads).encode(), headers))
 
     def log_in(self, name: str, password: str) -> LoadedPage:

@@ -42,16 +42,16 @@ def add_images(request: Callable[..., Any], upload: Callable[[str], Any]) -> Non
 class FakeEngines:
     """The database engines of the guests on a fake host in the console harness."""
 
-    def __init__(self, site: ConsoleHarness, admin: ConsoleUser, host: FakeHypervisor) -> None:
-        self._site, self._admin, self._host = site, admin, host
-        self._apps = cast("Any", SimpleNamespace(apps={app.prefix: app for app in site.apps}))
+    def __init__(self, harness: ConsoleHarness, admin: ConsoleUser, host: FakeHypervisor) -> None:
+        self._harness, self._admin, self._host = harness, admin, host
+        self._apps = cast("Any", SimpleNamespace(apps={app.prefix: app for app in harness.apps}))
         add_images(
-            lambda *arguments: site.call_api(admin, *arguments).body,
+            lambda *arguments: harness.call_api(admin, *arguments).body,
             lambda image: admin.put(f"/console/image/{image}/file", bytes(512)),
         )
 
     async def _report(self) -> None:
-        async with self._site.database.read() as db:
+        async with self._harness.database.read() as db:
             guests = await rows.filter_by(db, guest, is_deleting=False)
         for row in guests:
             if machine := self._host.machines.get(row["server_id"]):
@@ -68,7 +68,7 @@ class FakeEngines:
         page = self._admin.post(path, **fields)
         assert page.status == 200, page.main
         for _ in range(POLLS_MAX):
-            self._site.run(self._report())
+            self._harness.run(self._report())
             if not (page := self._admin.get(page.path)).values("//main//*[@class='is move']"):
                 return page
         raise AssertionError(page.main)

@@ -73,7 +73,7 @@ def create_queues(resources: CloudResources) -> None:
 
 def create_infrastructure(resources: CloudResources) -> None:
     """Create a snapshot, a backup, a security group, stacks and alarms."""
-    make, post = resources.make, resources.post
+    make, post = resources.create, resources.post
     volume_type = {"name": "with-history", "extra_specs": {"ringstack:retention_s": "3600"}}
     resources.api_request("POST", "/volume/v3/{own}/types", {"volume_type": volume_type})
     volume = make("volume", "volume", name="wiki-data", size=5, volume_type="with-history")
@@ -125,7 +125,7 @@ def create_load_balancer(resources: CloudResources) -> None:
 
 def create_identities(resources: CloudResources) -> None:
     """Create users, a group, a project, keys and an identity provider."""
-    make, post, request = resources.make, resources.post, resources.api_request
+    make, post, request = resources.create, resources.post, resources.api_request
     project = make("project", "project", name="research", description="Data analysis")
     user = make("user", "user", name="maria.santos", email="maria.santos@example.org")
     group = make("group", "group", name="developers")

@@ -23,16 +23,17 @@ def wait_for_text(fetch: Callable[[], LoadedPage], text: str) -> LoadedPage:
     return page
 
 
-def get_service_ids(site: ConsoleHarness, admin: ConsoleUser, *kinds: str) -> list[str]:
-    services = site.call_api(admin, "GET", "/identity/v3/services").body["services"]
+def get_service_ids(harness: ConsoleHarness, admin: ConsoleUser, *kinds: str) -> list[str]:
+    services = harness.call_api(admin, "GET", "/identity/v3/services").body["services"]
     return [service["id"] for service in services if service["type"] in kinds]
 
 
-def disable_services(site: ConsoleHarness, admin: ConsoleUser, *kinds: str) -> None:
-    for service_id in get_service_ids(site, admin, *kinds):
+def disable_services(harness: ConsoleHarness, admin: ConsoleUser, *kinds: str) -> None:
+    for service_id in get_service_ids(harness, admin, *kinds):
         body = {"service": {"enabled": False}}
         assert (
-            site.call_api(admin, "PATCH", f"/identity/v3/services/{service_id}", body).status == 200
+            harness.call_api(admin, "PATCH", f"/identity/v3/services/{service_id}", body).status
+            == 200
         )
 
 

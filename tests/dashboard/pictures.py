@@ -65,7 +65,7 @@ def create_resources(cloud: RunningCloud) -> dict[str, str]:
     resources.settle("server")
     servers = {name: resources.id_of("server", name) for name in ("web", "database")}
     for name, server in (("uploads", "web"), ("tables", "database")):
-        volume = resources.make("volume", "volume", name=name, size=20)
+        volume = resources.create("volume", "volume", name=name, size=20)
         post(f"/console/volume/{volume}/attach", server=servers[server])
     resources.settle("volume", "server")
     wait_until(

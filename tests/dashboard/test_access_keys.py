@@ -18,24 +18,24 @@ FORM = {"name": "backup", "scope": "chosen", "bucket": "photos", "permission": "
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
     harness = ConsoleHarness(tmp_path_factory.mktemp("keys"), objects=True)
     yield harness
     harness.close()
 
 
 @pytest.fixture(scope="module")
-def admin(site: ConsoleHarness) -> ConsoleUser:
-    user = ConsoleUser(site)
+def admin(harness: ConsoleHarness) -> ConsoleUser:
+    user = ConsoleUser(harness)
     for name in ("photos", "reports"):
         user.post("/console/buckets", name=name)
     return user
 
 
-def keys_of(site: ConsoleHarness, user: ConsoleUser) -> dict[str, Any]:
+def keys_of(harness: ConsoleHarness, user: ConsoleUser) -> dict[str, Any]:
     """Return a user's keys from the API, by name."""
     user_id = user.get(KEYS).values("//body/@data-mark")[0].partition(".")[0]
-    reply = site.call_api(user, "GET", f"/identity/v3/users/{user_id}/access_keys")
+    reply = harness.call_api(user, "GET", f"/identity/v3/users/{user_id}/access_keys")
     return {key["name"]: key for key in reply.body["access_keys"]}
 
 
@@ -60,7 +60,7 @@ def test_rejected_form_keeps_its_values(
 
 
 def test_bucket_beyond_the_list_can_be_preselected_or_typed(
-    site: ConsoleHarness, admin: ConsoleUser, monkeypatch: pytest.MonkeyPatch
+    harness: ConsoleHarness, admin: ConsoleUser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(new_key, "BUCKETS_SHOWN_MAX", 1)
     [link] = admin.get("/console/bucket/reports/access").values("//a[.='Create access key']/@href")
@@ -68,11 +68,11 @@ def test_bucket_beyond_the_list_can_be_preselected_or_typed(
     assert form.values("//fieldset//input[@checked]/@value") == ["chosen", "reports", "read-write"]
     assert form.values("//input[@name='more_buckets']") != []
     admin.post(KEYS, **FORM | {"name": "typed", "more_buckets": "reports, logs"})
-    assert keys_of(site, admin)["typed"]["buckets"] == ["logs", "photos", "reports"]
+    assert keys_of(harness, admin)["typed"]["buckets"] == ["logs", "photos", "reports"]
 
 
 def test_reader_gets_a_key_from_the_administrator_and_downloads(
-    site: ConsoleHarness, admin: ConsoleUser
+    harness: ConsoleHarness, admin: ConsoleUser
 ) -> None:
     """The console signs with its own key, although the reader has a scoped one."""
     added = admin.post("/console/people", name="rita", role="reader")
@@ -83,10 +83,10 @@ def test_reader_gets_a_key_from_the_administrator_and_downloads(
     too_wide = admin.post(KEYS, **fields | {"permission": "read-write"})
     assert "cannot exceed the role" in too_wide.main
     assert "Access key backup created" in admin.post(KEYS, **fields).main
-    rita = ConsoleUser(site, "rita", login_details(added)["Password"])
+    rita = ConsoleUser(harness, "rita", login_details(added)["Password"])
     assert rita.get("/console/bucket/reports/versions").status == 200
     assert rita.post("/console/buckets", name="by-reader").status == 400
-    keys = keys_of(site, rita)
+    keys = keys_of(harness, rita)
     assert {name: key["console"] for name, key in keys.items()} == {
         "backup": False,
         "Web console": True,
@@ -97,12 +97,12 @@ def test_reader_gets_a_key_from_the_administrator_and_downloads(
     assert ("Web console" in user_page.main, "backup" in user_page.main) == (True, False)
 
 
-def test_iam_user_is_shown_with_policy_and_key(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_iam_user_is_shown_with_policy_and_key(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     user_id, project_id = admin.get(KEYS).values("//body/@data-mark")[0].split(".")
 
     def iam(action: str, **parameters: str) -> Any:
-        run = site.context.require(IamActions)
-        return site.run(run(project_id, user_id, action, {"UserName": "Bob", **parameters}))
+        run = harness.context.require(IamActions)
+        return harness.run(run(project_id, user_id, action, {"UserName": "Bob", **parameters}))
 
     iam("CreateUser")
     iam("PutUserPolicy", PolicyName="p", PolicyDocument=document_of(Action="s3:GetObject"))
@@ -115,10 +115,10 @@ def test_iam_user_is_shown_with_policy_and_key(site: ConsoleHarness, admin: Cons
     assert page.values("//input[@name='password']") == []
 
 
-def test_list_marks_expired_keys(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_list_marks_expired_keys(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     [today] = admin.get(f"{KEYS}/new").values("//input[@name='expires']/@min")
     admin.post(KEYS, **FORM | {"name": "brief", "expires": today})
-    assert keys_of(site, admin)["brief"]["expires_at"] == f"{today}T23:59:59Z"
-    site.env.advance(86_400)
-    row = "".join(ConsoleUser(site).get(KEYS).values("//tr[contains(., 'brief')]//text()"))
+    assert keys_of(harness, admin)["brief"]["expires_at"] == f"{today}T23:59:59Z"
+    harness.env.advance(86_400)
+    row = "".join(ConsoleUser(harness).get(KEYS).values("//tr[contains(., 'brief')]//text()"))
     assert ("Read: photos" in row, "Expired" in row) == (True, True)

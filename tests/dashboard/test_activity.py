@@ -20,7 +20,7 @@ NETWORKS = "/network/v2.0/networks"
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
     harness = ConsoleHarness(tmp_path_factory.mktemp("activity"), ring=True, objects=True)
     assert harness.ring is not None
     AUDIT.open(harness.ring.installation.audit, LogSettings())
@@ -30,20 +30,22 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
 
 
 @pytest.fixture(scope="module")
-def admin(site: ConsoleHarness) -> ConsoleUser:
-    return ConsoleUser(site)
+def admin(harness: ConsoleHarness) -> ConsoleUser:
+    return ConsoleUser(harness)
 
 
 @pytest.fixture(scope="module")
-def member(site: ConsoleHarness) -> ConsoleUser:
+def member(harness: ConsoleHarness) -> ConsoleUser:
     """A user whose project has a 2 GiB volume and a bucket with 1,500 bytes."""
-    user = ConsoleUser(site, "demo", "demo")
+    user = ConsoleUser(harness, "demo", "demo")
     user.post("/console/volumes", name="data", size="2")
     user.until("/console/volumes", "available")
     user.post("/console/buckets", name="photos")
-    project = site.call_api(user, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
+    project = harness.call_api(user, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
     headers = {"X-Auth-Token": user.token}
-    site.run(site.store.call("PUT", f"/v1/AUTH_{project}/photos/a", bytes(1500), headers=headers))
+    harness.run(
+        harness.store.call("PUT", f"/v1/AUTH_{project}/photos/a", bytes(1500), headers=headers)
+    )
     return user
 
 
@@ -65,20 +67,22 @@ def test_form_and_its_api_call_are_one_event(admin: ConsoleUser, member: Console
 
 
 def test_member_learns_nothing_about_other_projects(
-    site: ConsoleHarness, admin: ConsoleUser, member: ConsoleUser
+    harness: ConsoleHarness, admin: ConsoleUser, member: ConsoleUser
 ) -> None:
-    network = site.call_api(admin, "POST", NETWORKS, {"network": {"name": "hush"}}).body["network"]
-    site.call_api(member, "DELETE", f"{NETWORKS}/{network['id']}")
+    network = harness.call_api(admin, "POST", NETWORKS, {"network": {"name": "hush"}}).body[
+        "network"
+    ]
+    harness.call_api(member, "DELETE", f"{NETWORKS}/{network['id']}")
     assert "Tried to delete network hush" in actions(admin.get("/console/activity"))
     page = member.get("/console/activity")
     assert f"Tried to delete network {network['id'][:8]}" in actions(page)
     assert ("hush" in page.text, "Created network" in page.text) == (False, False)
     for query in ("", "project=", "project=demo", f"project={network['project_id']}"):
-        assert site.call_api(member, "GET", f"/operate/v1/activity?{query}").status == 403
+        assert harness.call_api(member, "GET", f"/operate/v1/activity?{query}").status == 403
 
 
-def test_every_changing_route_has_a_summary(site: ConsoleHarness) -> None:
-    for app in site.apps:
+def test_every_changing_route_has_a_summary(harness: ConsoleHarness) -> None:
+    for app in harness.apps:
         for route in (route for route in app.table.routes if route.method not in {"GET", "HEAD"}):
             path = app.prefix + re.sub(r"\{\w+\}", "%7B9%7D", route.path)
             event = {"api": app.prefix[1:], "action": route.method, "resource": path}
@@ -104,17 +108,17 @@ def test_projects_are_sorted_by_storage(
         assert admin.get(f"/console/usage/projects?{query}").status == 400
 
 
-def test_cloud_backups_show_age_and_failures(site: ConsoleHarness, admin: ConsoleUser) -> None:
-    assert site.ring is not None
-    installation = site.ring.installation
+def test_cloud_backups_show_age_and_failures(harness: ConsoleHarness, admin: ConsoleUser) -> None:
+    assert harness.ring is not None
+    installation = harness.ring.installation
     assert "No cloud backup exists yet" in admin.get("/console/cloud-backups").main
     key = ensure_key(installation)
-    copy = Copy("archive", site.ring.env.wall_us() - 3 * 86_400 * 10**6, 2000, "digest")
+    copy = Copy("archive", harness.ring.env.wall_us() - 3 * 86_400 * 10**6, 2000, "digest")
     write_status(installation, BackupStatus({STORE: copy}, {STORE: "it timed out"}))
     text = admin.get("/console/cloud-backups").main
     for expected in ("It timed out", "overdue", "3 days ago", "No copy exists outside the cloud"):
         assert expected in text
-    site.ring.service.health.invalidate()
+    harness.ring.service.health.invalidate()
     assert "backup (store) failed" in admin.get("/console/overview").main
-    body = str(site.call_api(admin, "GET", "/operate/v1/backups").body)
+    body = str(harness.call_api(admin, "GET", "/operate/v1/backups").body)
     assert (key in body, "digest" in body) == (False, False)

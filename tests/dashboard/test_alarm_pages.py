@@ -28,18 +28,18 @@ SIGNAL = "http://169.254.169.254/signal/abc/rsw1.secret"
 class Project:
     """The demo project with a server, its boot volume, and a bucket with one object."""
 
-    def __init__(self, site: ConsoleHarness) -> None:
-        self.site, self.user = site, ConsoleUser(site, "demo", "demo")
-        self.server = create_server(site, self.user)
+    def __init__(self, harness: ConsoleHarness) -> None:
+        self.harness, self.user = harness, ConsoleUser(harness, "demo", "demo")
+        self.server = create_server(harness, self.user)
         self.id = self.api("GET", "/identity/v3/auth/projects")["projects"][0]["id"]
         self.volume = self.api("GET", f"/volume/v3/{self.id}/volumes")["volumes"][0]["id"]
         self.user.post("/console/buckets", name="photos")
         path, headers = f"/v1/AUTH_{self.id}/photos/a", {"x-auth-token": self.user.token}
-        site.run(site.store.call("PUT", path, bytes(2000), headers=headers))
-        self.service = site.context.require(Service)
+        harness.run(harness.store.call("PUT", path, bytes(2000), headers=headers))
+        self.service = harness.context.require(Service)
 
     def api(self, method: str, path: str, body: Any = None) -> Any:
-        reply = self.site.call_api(self.user, method, path, body)
+        reply = self.harness.call_api(self.user, method, path, body)
         assert reply.status < 300, reply
         return reply.body
 
@@ -54,20 +54,20 @@ class Project:
     def evaluated(self, page: LoadedPage) -> LoadedPage:
         """Evaluate the alarms, and reload an alarm's page."""
         assert page.status == 200, page.main
-        self.site.run(Evaluator(self.service).evaluate_due())
+        self.harness.run(Evaluator(self.service).evaluate_due())
         return self.user.until(page.path, "The value was")
 
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Project]:
-    site = ConsoleHarness(tmp_path_factory.mktemp("alarms"), objects=True)
-    yield Project(site)
-    site.close()
+    harness = ConsoleHarness(tmp_path_factory.mktemp("alarms"), objects=True)
+    yield Project(harness)
+    harness.close()
 
 
 def test_server_alarm_from_creation_to_deletion(project: Project) -> None:
     user = project.user
-    store_measures(project.site, project.server, "cpu_util", 90, 51.31962818418758)
+    store_measures(project.harness, project.server, "cpu_util", 90, 51.31962818418758)
     form = user.get("/console/alarms/new")
     assert "no mail server" in form.main
     for changes, reason in (
@@ -85,9 +85,9 @@ def test_server_alarm_from_creation_to_deletion(project: Project) -> None:
     assert "Fires when the average CPU of web is above 50 % for 2 minutes." in page.main
     assert "Alarm The value was 51.3 %." in page.main
     assert "Threshold 50 %" in page.main
-    assert len(project.site.calls) <= 6
+    assert len(project.harness.calls) <= 6
     stale = user.get(f"{page.path}/edit")
-    project.site.env.advance(1)
+    project.harness.env.advance(1)
     assert "State Disabled" in user.post(f"{page.path}/disable").main
     assert "was changed after you opened" in project.submit(stale, threshold="1").main
     assert "State Alarm" in user.post(f"{page.path}/enable").main
@@ -105,7 +105,7 @@ def test_server_alarm_from_creation_to_deletion(project: Project) -> None:
 )
 def test_size_alarm_fires(project: Project, kind: str, limit: str, value: str) -> None:
     key = project.volume if kind == "volume" else "photos"
-    project.site.run(Pollsters(project.service).poll())
+    project.harness.run(Pollsters(project.service).poll())
     metrics_page = project.user.get(f"/console/{kind}/{key}/measurements")
     [link] = metrics_page.values("//a[.='Create alarm']/@href")
     page = project.submit(project.user.get(link), name=kind, threshold=limit)
@@ -129,7 +129,7 @@ def test_every_throughput_metric_fires(project: Project) -> None:
             sample = ResourceSample(
                 resource, now_us - (3 - minute) * 60_000_000 - 1, {meter: value}
             )
-            project.site.run(ResourceRegistry(project.service).write([sample]))
+            project.harness.run(ResourceRegistry(project.service).write([sample]))
         alarm_type, rule = rule_for(
             kind, meter, Target("", name if is_bucket else project.server, disk)
         )

@@ -7,8 +7,8 @@ from tests.dashboard.bare_metal_resources import enroll_node
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 
-def test_life_of_a_node(own_site: ConsoleHarness) -> None:
-    admin, url = ConsoleUser(own_site), "/console/machine/rack1"
+def test_life_of_a_node(private_harness: ConsoleHarness) -> None:
+    admin, url = ConsoleUser(private_harness), "/console/machine/rack1"
     assert "No bare-metal nodes yet" in admin.get("/console/machines").main
     enroll_node(admin.post, "other", 1)
     page = admin.get("/console/machine/other")
@@ -39,16 +39,16 @@ def test_life_of_a_node(own_site: ConsoleHarness) -> None:
     assert "from enroll to verifying" in admin.get(f"{url}/history").main
     assert "no inventory yet" in admin.get(f"{url}/inventory").main
     assert "rack1" not in admin.post(f"{url}/delete", sure="yes").main
-    assert ConsoleUser(own_site, "demo", "demo").get("/console/machine/other").status >= 400
+    assert ConsoleUser(private_harness, "demo", "demo").get("/console/machine/other").status >= 400
 
 
 def test_page_of_a_bare_metal_server_offers_only_supported_actions(
-    own_site: ConsoleHarness,
+    private_harness: ConsoleHarness,
 ) -> None:
-    admin = ConsoleUser(own_site)
+    admin = ConsoleUser(private_harness)
 
     def create(path: str, body: JsonObject) -> JsonObject:
-        reply = own_site.call_api(admin, "POST", path, body)
+        reply = private_harness.call_api(admin, "POST", path, body)
         assert reply.status < 300, reply
         return dict(reply.body)
 

@@ -58,24 +58,24 @@ HOSTILE_NAME = "a b/'; touch x; '<img src=x onerror=alert(1)>{{7*7}}é\n.txt"
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
     harness = ConsoleHarness(tmp_path_factory.mktemp("buckets"), objects=True)
     yield harness
     harness.close()
 
 
 @pytest.fixture(scope="module")
-def admin(site: ConsoleHarness) -> ConsoleUser:
-    return ConsoleUser(site)
+def admin(harness: ConsoleHarness) -> ConsoleUser:
+    return ConsoleUser(harness)
 
 
 class NewBucket:
     """A new bucket, with helpers for direct object requests."""
 
-    def __init__(self, site: ConsoleHarness, admin: ConsoleUser, name: str) -> None:
+    def __init__(self, harness: ConsoleHarness, admin: ConsoleUser, name: str) -> None:
         self.name, self.place = name, f"/console/bucket/{name}"
         assert admin.post("/console/buckets", name=name).path == self.place
-        self._site, self._admin = site, admin
+        self._harness, self._admin = harness, admin
         self._account = admin.get(self.place).values(
             "//select[@name='project']/option[@selected]/@value"
         )
@@ -84,17 +84,19 @@ class NewBucket:
         self, method: str, name: str, body: bytes = b"", token: str | None = None
     ) -> int:
         """Send a Swift object request and return its status. A `token` of "" is anonymous."""
-        assert self._site.objects is not None
+        assert self._harness.objects is not None
         path = f"/v1/AUTH_{self._account[0]}/{self.name}/{quote(name)}"
         headers = {"X-Auth-Token": self._admin.token if token is None else token}
         sent = {key: value for key, value in headers.items() if value}
-        return self._site.run(self._site.objects.call(method, path, body, headers=sent)).status
+        return self._harness.run(
+            self._harness.objects.call(method, path, body, headers=sent)
+        ).status
 
     def read_anonymously(self, name: str) -> int:
         """Send an unsigned S3 GET and return its status."""
-        assert self._site.objects is not None
+        assert self._harness.objects is not None
         path = f"/{self.name}/{quote(name)}"
-        return self._site.run(self._site.objects.call("GET", path, headers={})).status
+        return self._harness.run(self._harness.objects.call("GET", path, headers={})).status
 
 
 def versions_of(page: LoadedPage) -> list[str]:
@@ -105,28 +107,28 @@ def versions_of(page: LoadedPage) -> list[str]:
     ]
 
 
-def test_bucket_pages_make_few_api_calls(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_bucket_pages_make_few_api_calls(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """Every page must also render for a new bucket."""
-    bucket = NewBucket(site, admin, "fresh")
+    bucket = NewBucket(harness, admin, "fresh")
     bucket.swift_request("PUT", "a", b"1")
-    assert site.objects is not None
+    assert harness.objects is not None
     for view in (*BUCKET_TABS, "object?name=a"):
         assert admin.get(f"{bucket.place}/{view}").status == 200
         common_calls = {"GET /identity/v3/auth/tokens", "GET /identity/v3/auth/projects"}
-        page_calls = [call for call in site.calls if call not in common_calls]
-        assert len(page_calls) + len(site.objects.calls) <= PAGE_CALLS_MAX, view
+        page_calls = [call for call in harness.calls if call not in common_calls]
+        assert len(page_calls) + len(harness.objects.calls) <= PAGE_CALLS_MAX, view
 
 
-def test_bucket_names_are_global(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_bucket_names_are_global(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """A second project that reuses a name sees the error next to the form."""
-    NewBucket(site, admin, "one-of-us")
-    rejected = ConsoleUser(site, "demo", "demo").post("/console/buckets", name="one-of-us")
+    NewBucket(harness, admin, "one-of-us")
+    rejected = ConsoleUser(harness, "demo", "demo").post("/console/buckets", name="one-of-us")
     assert "name is not available" in rejected.values("//p[@role='alert']/text()")[0]
 
 
-def test_old_versions_can_be_restored(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_old_versions_can_be_restored(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """Covers overwritten and deleted objects with hostile names. Removal needs confirmation."""
-    bucket = NewBucket(site, admin, "keeps")
+    bucket = NewBucket(harness, admin, "keeps")
     assert "Versioning is enabled" in admin.post(f"{bucket.place}/versions/keep").main
     for body in (b"first", b"second!"):
         assert bucket.swift_request("PUT", HOSTILE_NAME, body) == 201
@@ -159,10 +161,10 @@ def test_old_versions_can_be_restored(site: ConsoleHarness, admin: ConsoleUser) 
 
 
 def test_deleted_objects_are_listed_in_pages_of_100(
-    site: ConsoleHarness, admin: ConsoleUser
+    harness: ConsoleHarness, admin: ConsoleUser
 ) -> None:
     """Existing objects are skipped, and the delete prompt mentions that it can be undone."""
-    bucket = NewBucket(site, admin, "many-deleted")
+    bucket = NewBucket(harness, admin, "many-deleted")
     assert "permanently?" in admin.post(f"{bucket.place}/delete", object=["000"]).main
     admin.post(f"{bucket.place}/versions/keep")
     assert (
@@ -185,9 +187,9 @@ def test_deleted_objects_are_listed_in_pages_of_100(
     assert remaining.values("//tbody//a/@title") == ["101", "102"]
 
 
-def test_versioned_bucket_can_be_purged(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_versioned_bucket_can_be_purged(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """After confirmation, a deleted object's versions are removed. Similar names are kept."""
-    bucket = NewBucket(site, admin, "emptied")
+    bucket = NewBucket(harness, admin, "emptied")
     admin.post(f"{bucket.place}/versions/keep")
     for name in ("a", "a", "a b"):
         bucket.swift_request("PUT", name, b"")
@@ -207,9 +209,9 @@ def test_versioned_bucket_can_be_purged(site: ConsoleHarness, admin: ConsoleUser
 
 
 def test_removing_last_version_redirects_to_its_folder(
-    site: ConsoleHarness, admin: ConsoleUser
+    harness: ConsoleHarness, admin: ConsoleUser
 ) -> None:
-    bucket = NewBucket(site, admin, "single")
+    bucket = NewBucket(harness, admin, "single")
     admin.post(f"{bucket.place}/versions/keep")
     bucket.swift_request("PUT", "x/y", b"")
     [version_id] = versions_of(admin.get(f"{bucket.place}/object?name=x/y"))
@@ -217,9 +219,9 @@ def test_removing_last_version_redirects_to_its_folder(
     assert (remaining.path, remaining.status) == (bucket.place, 200)
 
 
-def test_version_retention_and_legal_hold(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_version_retention_and_legal_hold(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """Governance can be bypassed explicitly. Compliance needs confirmation and is final."""
-    bucket = NewBucket(site, admin, "locks")
+    bucket = NewBucket(harness, admin, "locks")
     assert "enable versioning first" in admin.get(f"{bucket.place}/protection").main
     admin.post(f"{bucket.place}/versions/keep")
     confirmation = admin.post(
@@ -253,9 +255,9 @@ def test_version_retention_and_legal_hold(site: ConsoleHarness, admin: ConsoleUs
     assert admin.post(f"{version_path}/retain", **object_ref, bypass="yes").status == 400
 
 
-def test_bucket_can_be_made_public_and_private(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_bucket_can_be_made_public_and_private(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """The prompt shows the object count. Blocking public access overrides the policy."""
-    bucket = NewBucket(site, admin, "opened")
+    bucket = NewBucket(harness, admin, "opened")
     for name in ("public/a", "public/b", "secret"):
         bucket.swift_request("PUT", name, b"")
     confirmation = admin.post(f"{bucket.place}/access/open", below="public/")
@@ -278,15 +280,15 @@ def test_bucket_can_be_made_public_and_private(site: ConsoleHarness, admin: Cons
 
 
 def test_blocking_public_access_overrides_container_acl(
-    site: ConsoleHarness, admin: ConsoleUser
+    harness: ConsoleHarness, admin: ConsoleUser
 ) -> None:
     """Projects named in the ACL keep their access."""
-    bucket = NewBucket(site, admin, "listed")
+    bucket = NewBucket(harness, admin, "listed")
     bucket.swift_request("PUT", "a", b"")
-    assert site.objects is not None
+    assert harness.objects is not None
     headers = {"X-Auth-Token": admin.token, "X-Container-Read": ".r:*,.rlistings,other:*"}
     container_path = f"/v1/AUTH_{'a' * 32}/{bucket.name}"
-    site.run(site.objects.call("POST", container_path, headers=headers))
+    harness.run(harness.objects.call("POST", container_path, headers=headers))
     assert bucket.read_anonymously("a") == 200
     assert "Everyone may read, list (container ACL)" in admin.get(f"{bucket.place}/access").main
     blocked = admin.post(f"{bucket.place}/access/block").main
@@ -294,9 +296,9 @@ def test_blocking_public_access_overrides_container_acl(
     assert "members of project other" in blocked
 
 
-def test_policy_editor_saves_and_shows_errors(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_policy_editor_saves_and_shows_errors(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """Templates extend the draft without saving. A rejected policy stays, with the error line."""
-    bucket = NewBucket(site, admin, "policies")
+    bucket = NewBucket(harness, admin, "policies")
     drafted = admin.get(f"{bucket.place}/access?template=inbox&project=demo&below=in/")
     [text] = drafted.values("//textarea/text()")
     assert "Not saved yet" in drafted.main
@@ -314,9 +316,11 @@ def test_policy_editor_saves_and_shows_errors(site: ConsoleHarness, admin: Conso
     assert "Only members of admin" in admin.post(f"{bucket.place}/access/policy").main
 
 
-def test_lifecycle_rules_can_be_added_and_removed(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_lifecycle_rules_can_be_added_and_removed(
+    harness: ConsoleHarness, admin: ConsoleUser
+) -> None:
     """Rules created by other clients are unchanged."""
-    bucket = NewBucket(site, admin, "rules")
+    bucket = NewBucket(harness, admin, "rules")
     path = f"{bucket.place}/lifecycle"
     first_page = admin.post(
         f"{path}/add", below="logs/", days="30", old_days="7", newest="3", uploads="1", sure="yes"
@@ -360,8 +364,8 @@ def test_transition_rules_are_described_in_words() -> None:
     ]
 
 
-def test_new_objects_are_encrypted(site: ConsoleHarness, admin: ConsoleUser) -> None:
-    path = f"{NewBucket(site, admin, 'sealed').place}/protection"
+def test_new_objects_are_encrypted(harness: ConsoleHarness, admin: ConsoleUser) -> None:
+    path = f"{NewBucket(harness, admin, 'sealed').place}/protection"
     assert "New objects are encrypted" in admin.post(f"{path}/encryption", method="AES256").main
     rejected = admin.post(f"{path}/encryption", method="nonsense")
     assert (rejected.status, len(rejected.values("//p[@role='alert']"))) == (400, 1)
@@ -372,9 +376,9 @@ def test_new_objects_are_encrypted(site: ConsoleHarness, admin: ConsoleUser) -> 
 
 
 def test_bucket_forms_reject_fields_that_would_have_no_effect(
-    site: ConsoleHarness, admin: ConsoleUser
+    harness: ConsoleHarness, admin: ConsoleUser
 ) -> None:
-    path = NewBucket(site, admin, "strict").place
+    path = NewBucket(harness, admin, "strict").place
     for mode, period in (("", "30"), ("GOVERNANCE", "")):
         rejected = admin.post(f"{path}/protection/lock", mode=mode, period=period, sure="yes")
         assert (rejected.status, "both a mode and a period" in rejected.main) == (400, True)
@@ -383,8 +387,8 @@ def test_bucket_forms_reject_fields_that_would_have_no_effect(
     assert "Principal" not in "".join(rejected.values("//textarea/text()"))
 
 
-def test_website_and_cors_settings(site: ConsoleHarness, admin: ConsoleUser) -> None:
-    bucket = NewBucket(site, admin, "pages").place
+def test_website_and_cors_settings(harness: ConsoleHarness, admin: ConsoleUser) -> None:
+    bucket = NewBucket(harness, admin, "pages").place
     path = f"{bucket}/website"
     served = admin.post(f"{path}/serve", index="index.html", error="error.html")
     assert "so visitors get an error" in served.main
@@ -400,9 +404,9 @@ def test_website_and_cors_settings(site: ConsoleHarness, admin: ConsoleUser) -> 
     assert "Website hosting is disabled" in admin.post(f"{path}/end").main
 
 
-def test_reader_is_offered_no_forbidden_action(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_reader_is_offered_no_forbidden_action(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """Every page renders, without forms that modify anything."""
-    bucket = NewBucket(site, admin, "read-only")
+    bucket = NewBucket(harness, admin, "read-only")
     admin.post(f"{bucket.place}/versions/keep")
     for name in ("a", "b"):
         bucket.swift_request("PUT", name, b"")
@@ -411,7 +415,7 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleHarness, admin: Cons
     admin.post(f"{bucket.place}/lifecycle/add", uploads="1")
     admin.post(f"{bucket.place}/website/serve", index="index.html")
     [version_id] = versions_of(admin.get(f"{bucket.place}/object?name=a"))
-    reader = ConsoleUser(site, "rita", add_user(admin, "rita", "reader"))
+    reader = ConsoleUser(harness, "rita", add_user(admin, "rita", "reader"))
     object_ref = "/object?name=a"
     views = (
         *(f"/{view}" for view in BUCKET_TABS),
@@ -431,17 +435,19 @@ def test_reader_is_offered_no_forbidden_action(site: ConsoleHarness, admin: Cons
 
 @pytest.mark.parametrize("action", ["website/serve", "access/open"])
 def test_stale_form_does_not_recreate_a_deleted_bucket(
-    site: ConsoleHarness, admin: ConsoleUser, action: str
+    harness: ConsoleHarness, admin: ConsoleUser, action: str
 ) -> None:
-    bucket = NewBucket(site, admin, f"stale-{action.partition('/')[0]}")
+    bucket = NewBucket(harness, admin, f"stale-{action.partition('/')[0]}")
     admin.post(f"{bucket.place}/end")
     assert admin.post(f"{bucket.place}/{action}", index="index.html", sure="yes").status >= 400
     assert admin.get(bucket.place).status == 404
 
 
-def test_bucket_forms_never_return_server_error(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_bucket_forms_never_return_server_error(
+    harness: ConsoleHarness, admin: ConsoleUser
+) -> None:
     """The object store rejects invalid input, and the page reports the error."""
-    bucket = NewBucket(site, admin, "sent-odd-things")
+    bucket = NewBucket(harness, admin, "sent-odd-things")
     admin.post(f"{bucket.place}/versions/keep")
     bucket.swift_request("PUT", SPECIAL_CHARACTERS, b"")
     fields = dict.fromkeys(FIELDS, SPECIAL_CHARACTERS) | {
@@ -464,15 +470,15 @@ def test_bucket_forms_never_return_server_error(site: ConsoleHarness, admin: Con
     assert failed == []
 
 
-def test_object_page_renders_if_preview_fails(site: ConsoleHarness, admin: ConsoleUser) -> None:
-    bucket = NewBucket(site, admin, "unread")
+def test_object_page_renders_if_preview_fails(harness: ConsoleHarness, admin: ConsoleUser) -> None:
+    bucket = NewBucket(harness, admin, "unread")
     bucket.swift_request("PUT", "a.txt", b"words")
-    assert site.objects is not None
-    site.objects.cut_off = "Range"
+    assert harness.objects is not None
+    harness.objects.cut_off = "Range"
     try:
         page = admin.get(f"{bucket.place}/object?name=a.txt")
     finally:
-        site.objects.cut_off = ""
+        harness.objects.cut_off = ""
     assert (page.status, "Could not load the preview" in page.main, "5 bytes" in page.main) == (
         200,
         True,

@@ -251,8 +251,8 @@ def first_command(user: ConsoleUser | ConsoleClient, path: str) -> str:
     return str(user.get(f"/console/{path}").values("//pre[@class='c1']/text()")[0])
 
 
-def test_key_command_follows_the_form(own_site: ConsoleHarness) -> None:
-    member = ConsoleUser(own_site, "demo", "demo")
+def test_key_command_follows_the_form(private_harness: ConsoleHarness) -> None:
+    member = ConsoleUser(private_harness, "demo", "demo")
     form = "name=it's&scope=chosen&bucket=a&bucket=b&permission=read&expires=2999-01-01"
     for query in ("", "bucket=a&permission=read", "preview=1&name=x&scope=chosen"):
         assert "--json @<FILE>" in first_command(member, f"keys/new?{query}")

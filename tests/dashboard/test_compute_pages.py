@@ -42,10 +42,10 @@ def test_volume_and_snapshot_lifecycle(admin: ConsoleClient) -> None:
     wait_for_text(delete, "No volumes")
 
 
-def test_server_without_valid_host_shows_error(own_site: ConsoleHarness) -> None:
+def test_server_without_valid_host_shows_error(private_harness: ConsoleHarness) -> None:
     """The form reports missing prerequisites, and the page shows the service's error."""
-    own_site.add_host()
-    admin = ConsoleUser(own_site)
+    private_harness.add_host()
+    admin = ConsoleUser(private_harness)
     assert "is missing" in admin.get("/console/servers/new").main
     admin.post("/console/networks", name="own", range="10.0.7.0/24", way="")
     page = admin.get("/console/networks")
@@ -54,9 +54,9 @@ def test_server_without_valid_host_shows_error(own_site: ConsoleHarness) -> None
     assert rejected.status == 400
     assert "broken" not in admin.get("/console/networks").main
     flavor = {"name": "small", "ram": 64, "vcpus": 1, "disk": 1}
-    own_site.call_api(admin, "POST", "/compute/v2.1/flavors", {"flavor": flavor})
+    private_harness.call_api(admin, "POST", "/compute/v2.1/flavors", {"flavor": flavor})
     image = {"name": "empty", "disk_format": "raw", "container_format": "bare"}
-    image_id = own_site.call_api(admin, "POST", "/image/v2/images", image).body["id"]
+    image_id = private_harness.call_api(admin, "POST", "/image/v2/images", image).body["id"]
     admin.put(f"/console/image/{image_id}/file", bytes(512))
     form = admin.get("/console/servers/new")
     fields = {

@@ -39,8 +39,8 @@ def test_connection_string_prefers_the_public_address() -> None:
     assert connection_string({}, "root", "") == ""
 
 
-def test_pages_without_images_explain_the_next_step(own_site: ConsoleHarness) -> None:
-    admin = ConsoleUser(own_site)
+def test_pages_without_images_explain_the_next_step(private_harness: ConsoleHarness) -> None:
+    admin = ConsoleUser(private_harness)
     assert "ringstack image build postgresql" in admin.get("/console/databases/new").main
     assert "ringstack spark submit" in admin.get("/console/spark-jobs").main
     path = "/console/project/" + "a" * 32 + "/limits"
@@ -52,22 +52,22 @@ def test_pages_without_images_explain_the_next_step(own_site: ConsoleHarness) ->
 
 
 @pytest.fixture
-def host(own_site: ConsoleHarness, tmp_path: Path) -> Iterator[FakeHypervisor]:
-    hypervisor = FakeHypervisor(own_site.env, Capacity(16, 4096, 100, "QEMU", 7, "host"))
-    api = LocalApi(own_site.context.require(ComputeService), "host")
+def host(private_harness: ConsoleHarness, tmp_path: Path) -> Iterator[FakeHypervisor]:
+    hypervisor = FakeHypervisor(private_harness.env, Capacity(16, 4096, 100, "QEMU", 7, "host"))
+    api = LocalApi(private_harness.context.require(ComputeService), "host")
     agent = Agent("host", hypervisor, api, CommandLog(tmp_path / "commands.json"))
-    own_site.run(agent.reconcile_once())
-    task = own_site.loop.create_task(agent.run_forever())
+    private_harness.run(agent.reconcile_once())
+    task = private_harness.loop.create_task(agent.run_forever())
     yield hypervisor
     task.cancel()
-    own_site.run(asyncio.wait([task]))
+    private_harness.run(asyncio.wait([task]))
 
 
 @pytest.mark.slow
 @pytest.mark.long
-def test_life_of_an_instance(own_site: ConsoleHarness, host: FakeHypervisor) -> None:
-    admin = ConsoleUser(own_site)
-    change = FakeEngines(own_site, admin, host).change
+def test_life_of_an_instance(private_harness: ConsoleHarness, host: FakeHypervisor) -> None:
+    admin = ConsoleUser(private_harness)
+    change = FakeEngines(private_harness, admin, host).change
     admin.post("/console/flavors", name="small", vcpus="1", ram="256", disk="1")
     admin.post("/console/networks", name="own", range="10.9.0.0/24")
     page = admin.get("/console/databases/new")

@@ -29,9 +29,9 @@ def test_no_combination_of_rule_fields_opens_more_than_was_entered() -> None:
 
 
 def test_the_rule_form_uses_a_port_and_source_with_its_default_choices(
-    own_site: ConsoleHarness,
+    private_harness: ConsoleHarness,
 ) -> None:
-    admin = ConsoleUser(own_site)
+    admin = ConsoleUser(private_harness)
     page = admin.post("/console/security-groups", name="front")
     defaults = {
         name: page.values(f"//select[@name='{name}']/option[1]/@value")[0]
@@ -44,8 +44,8 @@ def test_the_rule_form_uses_a_port_and_source_with_its_default_choices(
     assert "Inbound SSH" not in page.main
 
 
-def test_conflicting_credentials_are_rejected(own_site: ConsoleHarness) -> None:
-    admin = ConsoleUser(own_site)
+def test_conflicting_credentials_are_rejected(private_harness: ConsoleHarness) -> None:
+    admin = ConsoleUser(private_harness)
     server = admin.post("/console/servers", name="web", key="laptop", public_key="ssh-ed25519 A")
     assert (server.status, "A server has one key" in server.main) == (400, True)
     member = admin.post("/console/people", name="team", role="member", kind="group", password="x")

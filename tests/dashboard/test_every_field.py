@@ -260,11 +260,11 @@ def unreached(forms: list[Form]) -> Iterator[str]:
 
 
 def test_every_field_of_every_form_has_an_effect(tmp_path: Path) -> None:
-    with closing(ConsoleHarness(tmp_path, ring=True, objects=True, mail=True)) as site:
-        admin = ConsoleUser(site)
-        resources = Resources(site, admin)
+    with closing(ConsoleHarness(tmp_path, ring=True, objects=True, mail=True)) as harness:
+        admin = ConsoleUser(harness)
+        resources = Resources(harness, admin)
         resources.create_all(tmp_path)
-        with closing(Recorder(site, admin, tmp_path)) as recorder:
+        with closing(Recorder(harness, admin, tmp_path)) as recorder:
             check = FieldCheck(recorder)
             rejected = (parse_forms(page.url, page.text) for page in resources.rejected_forms())
             for form in itertools.chain(crawl(admin), *rejected):

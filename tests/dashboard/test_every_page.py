@@ -34,22 +34,22 @@ FIELDS = (
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
     harness = ConsoleHarness(tmp_path_factory.mktemp("pages"), ring=True, objects=True)
     yield harness
     harness.close()
 
 
-def test_pages_make_few_api_calls(site: ConsoleHarness) -> None:
+def test_pages_make_few_api_calls(harness: ConsoleHarness) -> None:
     """Every page must also render for a user without any resources."""
-    site.add_host()  # Without a host, the server form is hidden.
-    member, admin = ConsoleUser(site, "demo", "demo"), ConsoleUser(site)
+    harness.add_host()  # Without a host, the server form is hidden.
+    member, admin = ConsoleUser(harness, "demo", "demo"), ConsoleUser(harness)
     call_counts = {}
     for method, path in PAGES:
         if method == "GET" and "{" not in path:
             for user in (admin,) if path.startswith(ADMIN_PAGES) else (admin, member):
                 assert user.get(f"/console{path}").status == 200
-                call_counts[path] = max(call_counts.get(path, 0), len(site.calls))
+                call_counts[path] = max(call_counts.get(path, 0), len(harness.calls))
     # The overview also queries each service for failures, all at the same time.
     call_counts["/overview"] -= sum(bool(source.diagnosis) for source in SOURCES.values())
     # The launch form concurrently queries the hosts and the options of its five lists.
@@ -61,21 +61,21 @@ def test_pages_make_few_api_calls(site: ConsoleHarness) -> None:
     assert {path for path, count in call_counts.items() if count > API_CALLS_MAX} == set()
 
 
-def test_pages_are_small(site: ConsoleHarness) -> None:
+def test_pages_are_small(harness: ConsoleHarness) -> None:
     """A first visit loads a page with all its assets. Later visits load only the page."""
-    admin, assets = ConsoleUser(site), set[str]()
+    admin, assets = ConsoleUser(harness), set[str]()
     sizes = {}
     for method, path in PAGES:
         if method == "GET" and "{" not in path:
             page = admin.get(f"/console{path}")
-            sizes[path] = site.sent_bytes
+            sizes[path] = harness.sent_bytes
             assets.update(page.values("//script/@src | //link[@rel='stylesheet']/@href"))
     assert max(sizes.values()) <= PAGE_BYTES_MAX, sizes
     assert len(assets) + 1 <= FIRST_VISIT_REQUESTS_MAX
     total_bytes = max(sizes.values())
     for asset in assets:
         admin.get(asset)
-        total_bytes += site.sent_bytes
+        total_bytes += harness.sent_bytes
     assert total_bytes <= FIRST_VISIT_BYTES_MAX
 
 
@@ -125,9 +125,9 @@ def test_long_listing_is_small_when_compressed() -> None:
     assert len(page.body) <= PAGE_BYTES_MAX
 
 
-def test_no_page_returns_server_error_for_special_characters(site: ConsoleHarness) -> None:
+def test_no_page_returns_server_error_for_special_characters(harness: ConsoleHarness) -> None:
     """The page or the service that it calls must reject invalid input."""
-    admin = ConsoleUser(site)
+    admin = ConsoleUser(harness)
     fields = dict.fromkeys(FIELDS, SPECIAL_CHARACTERS)
     failed = []
     for method, pattern in PAGES:

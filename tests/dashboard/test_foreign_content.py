@@ -27,30 +27,30 @@ from tests.support.running_cloud import RunningCloud
 from tests.support.virtual_time import World, run
 
 
-def test_admin_is_not_defaulted_to_other_tenants_resources(own_site: ConsoleHarness) -> None:
+def test_admin_is_not_defaulted_to_other_tenants_resources(private_harness: ConsoleHarness) -> None:
     """The APIs list all projects' networks and images for administrators, newest first.
 
     The server form must not default to those.
     """
-    own_site.add_host()
-    admin, other_tenant = ConsoleUser(own_site), ConsoleUser(own_site)
+    private_harness.add_host()
+    admin, other_tenant = ConsoleUser(private_harness), ConsoleUser(private_harness)
     project = other_tenant.get("/console/buckets").values("//option[text()='demo']/@value")
     other_tenant.post("/console/project", project=project[0])
     other_tenant.post("/console/networks", name="trap", range="10.9.0.0/24", way="")
     attributes = {"name": "trap", "disk_format": "raw", "container_format": "bare"}
     for owner, name in ((admin, "mine"), (other_tenant, "trap")):
-        image = own_site.call_api(
+        image = private_harness.call_api(
             owner, "POST", "/image/v2/images", {**attributes, "name": name}
         ).body
         owner.put(f"/console/image/{image['id']}/file", bytes(512))
     network = {"network": {"name": "own"}}
-    network_id = own_site.call_api(admin, "POST", "/network/v2.0/networks", network).body[
+    network_id = private_harness.call_api(admin, "POST", "/network/v2.0/networks", network).body[
         "network"
     ]["id"]
     subnet = {"network_id": network_id, "ip_version": 4, "cidr": "10.8.0.0/24"}
-    own_site.call_api(admin, "POST", "/network/v2.0/subnets", {"subnet": subnet})
+    private_harness.call_api(admin, "POST", "/network/v2.0/subnets", {"subnet": subnet})
     flavor = {"name": "least", "ram": 64, "vcpus": 1, "disk": 1}
-    own_site.call_api(admin, "POST", "/compute/v2.1/flavors", {"flavor": flavor})
+    private_harness.call_api(admin, "POST", "/compute/v2.1/flavors", {"flavor": flavor})
     form = admin.get("/console/servers/new")
     images = form.values("//select[@name='image']/option/text()")
     assert (images[0], images[-1]) == ("mine", "trap (another project's)")
@@ -77,7 +77,7 @@ def test_service_rejection_breaks_no_page(admin: ConsoleClient, cloud: RunningCl
     identity = {"methods": ["application_credential"], "application_credential": payload}
     data = json.dumps({"auth": {"identity": identity}}).encode()
     headers = {"Content-Type": "application/json"}
-    with urlopen(Asked(f"{admin.site}/identity/v3/auth/tokens", data, headers)) as response:
+    with urlopen(Asked(f"{admin.origin}/identity/v3/auth/tokens", data, headers)) as response:
         restricted_token = response.headers["X-Subject-Token"]
     client = ConsoleClient(cloud)
     assert (
@@ -157,11 +157,13 @@ def test_apis_receive_the_browsers_origin() -> None:
             return Response(200, (), json.dumps(request.site).encode())
 
         env, objects = world.env(), Client("http://127.0.0.1")
-        site = ConsoleContext(env, respond, objects, "", 8080, "", LoginLinks(env), Counter())
+        console_context = ConsoleContext(
+            env, respond, objects, "", 8080, "", LoginLinks(env), Counter()
+        )
         request = Request("GET", "/console/servers", "", {b"host": b"cloud.test"})
         request.scheme = "https"
         assert (
-            await PageRequest(site, request, {}).call_api("GET", "/compute")
+            await PageRequest(console_context, request, {}).call_api("GET", "/compute")
         ).body == "https://cloud.test"
 
     run(work)

@@ -24,23 +24,23 @@ API_CALLS_MAX = 6
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
     harness = ConsoleHarness(tmp_path_factory.mktemp("people"))
     yield harness
     harness.close()
 
 
 @pytest.fixture(scope="module")
-def admin(site: ConsoleHarness) -> ConsoleUser:
-    return ConsoleUser(site)
+def admin(harness: ConsoleHarness) -> ConsoleUser:
+    return ConsoleUser(harness)
 
 
-def test_user_is_added_with_one_form(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_user_is_added_with_one_form(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """A generated password is shown once and works. An existing user keeps theirs."""
     created = admin.post("/console/people", name="ada", role="member")
     password = login_details(created)["Password"]
     assert password not in admin.get("/console/people").text
-    ada = ConsoleUser(site, "ada", password)
+    ada = ConsoleUser(harness, "ada", password)
     assert "Your role in admin: member" in ada.get("/console/people").main
     again = admin.post("/console/people", name="ada", role="reader")
     assert again.values("//section[@role='status']") == []
@@ -73,22 +73,24 @@ def test_roles_can_be_revoked(admin: ConsoleUser) -> None:
     )  # Users cannot lock themselves out.
 
 
-def test_user_can_be_disabled_and_enabled(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_user_can_be_disabled_and_enabled(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """The user's page also resets the password."""
     old = add_user(admin, "margaret")
     user_path = admin.get("/console/users").values("//a[text()='margaret']/@href")[0]
     assert "Disabled" in admin.post(f"{user_path}/lock").main
-    assert "Log in" in ConsoleUser(site, "margaret", old).get("/console/keys").text
+    assert "Log in" in ConsoleUser(harness, "margaret", old).get("/console/keys").text
     assert "Enabled" in admin.post(f"{user_path}/unlock").main
     new = login_details(admin.post(f"{user_path}/password"))["Password"]
-    assert "margaret" in ConsoleUser(site, "margaret", new).get("/console/account").main
+    assert "margaret" in ConsoleUser(harness, "margaret", new).get("/console/account").main
     user = user_path.rpartition("/")[2]
     assert "Delete this user" in admin.post("/console/users/delete", kind="user", user=[user]).main
     admin.post("/console/users/delete", kind="user", user=[user], sure="yes")
     assert "margaret" not in admin.get("/console/users").main
 
 
-def test_group_role_gives_members_project_access(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_group_role_gives_members_project_access(
+    harness: ConsoleHarness, admin: ConsoleUser
+) -> None:
     """The group is created, filled, granted a role on another project, and emptied."""
     password = add_user(admin, "valentina")
     group_path = admin.post("/console/groups", name="crew").path
@@ -96,15 +98,15 @@ def test_group_role_gives_members_project_access(site: ConsoleHarness, admin: Co
     assert "1 user in this group" in admin.post(f"{group_path}/add", name="valentina").main
     project = admin.post("/console/projects", name="vostok").path
     assert "crew member" in admin.post(project, name="crew", role="member", kind="group").main
-    assert "vostok" in ConsoleUser(site, "valentina", password).get("/console/projects").main
+    assert "vostok" in ConsoleUser(harness, "valentina", password).get("/console/projects").main
     [member] = admin.get(group_path).values("//input[@name='user']/@value")
     assert "No users in this group" in admin.post(f"{group_path}/remove", user=[member]).main
 
 
-def test_user_can_change_own_password(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_user_can_change_own_password(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """The browser that changes it stays logged in, and all other sessions end."""
     old = add_user(admin, "yuri")
-    session, other_session = ConsoleUser(site, "yuri", old), ConsoleUser(site, "yuri", old)
+    session, other_session = ConsoleUser(harness, "yuri", old), ConsoleUser(harness, "yuri", old)
     fields = {"old": old, "password": "a new secret", "again": "a new secret"}
     assert "do not match" in session.post("/console/account", **{**fields, "again": "x"}).main
     assert (
@@ -115,11 +117,11 @@ def test_user_can_change_own_password(site: ConsoleHarness, admin: ConsoleUser) 
     assert other_session.get("/console/account").path == "/console/login"
 
 
-def test_expired_password_is_changed_at_login(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_expired_password_is_changed_at_login(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """The user then continues to the requested page."""
     password = add_user(admin, "alexei")
-    site.env.advance(91 * 86_400)
-    user = ConsoleUser(site, "alexei", "wrong")
+    harness.env.advance(91 * 86_400)
+    user = ConsoleUser(harness, "alexei", "wrong")
     rejected = user.log_in("alexei", password)
     assert "Your password has expired" in rejected.main
     [expired] = rejected.values("//input[@name='expired']/@value")
@@ -127,17 +129,17 @@ def test_expired_password_is_changed_at_login(site: ConsoleHarness, admin: Conso
     wrong = user.post("/console/login", **fields, password="wrong", new="a new secret")
     assert wrong.values("//input[@name='expired']/@value") == [expired]
     landing = user.post("/console/login", **fields, password=password, new="a new secret")
-    site.env.ahead_us = 0
+    harness.env.ahead_us = 0
     assert landing.path == "/console/account"
 
 
-def test_domain_manager_can_manage_users(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_domain_manager_can_manage_users(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """The domain role applies, not the project role. The admin role cannot be granted."""
     password = add_user(admin, "boss")
-    site.run(_grant_domain_manager(site, "boss"))
-    boss = ConsoleUser(site, "boss", password)
+    harness.run(_grant_domain_manager(harness, "boss"))
+    boss = ConsoleUser(harness, "boss", password)
     page = boss.get("/console/people")
-    assert len(site.calls) <= API_CALLS_MAX
+    assert len(harness.calls) <= API_CALLS_MAX
     assert "Add member" in page.main
     assert (
         login_details(boss.post("/console/people", name="svetlana", role="reader"))["Name"]
@@ -149,21 +151,21 @@ def test_domain_manager_can_manage_users(site: ConsoleHarness, admin: ConsoleUse
     assert "rasputin" not in boss.get("/console/users").main
 
 
-def test_domain_manager_needs_no_project(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_domain_manager_needs_no_project(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     password = add_user(admin, "steward")
     page = admin.get("/console/people")
     grants = page.values("//tr[contains(., 'steward')]//input[@name='grant']/@value")
     admin.post("/console/people/take", grant=grants, back="/console/people")
-    site.run(_grant_domain_manager(site, "steward"))
-    steward = ConsoleUser(site, "steward", password)
+    harness.run(_grant_domain_manager(harness, "steward"))
+    steward = ConsoleUser(harness, "steward", password)
     assert "You are not a member of any project" in steward.get("/console/people").main
     assert "user accounts" in steward.get("/console/users").main
     project_path = steward.post("/console/projects", name="gemini").path
     assert login_details(steward.post(project_path, name="neil", role="member"))["Name"] == "neil"
 
 
-async def _grant_domain_manager(site: ConsoleHarness, name: str) -> None:
-    async with site.authority.database.write() as db:
+async def _grant_domain_manager(harness: ConsoleHarness, name: str) -> None:
+    async with harness.authority.database.write() as db:
         user = await users.get_by_name(db, "default", name)
         role = await roles.get_by_name(db, "", "manager")
         assert user is not None
@@ -171,9 +173,9 @@ async def _grant_domain_manager(site: ConsoleHarness, name: str) -> None:
         await grants.grant(db, ("user", user["id"]), ("domain", "default"), role["id"])
 
 
-def test_members_see_only_their_own_data(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_members_see_only_their_own_data(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """They see their projects and limits, but no other users and no forbidden forms."""
-    member = ConsoleUser(site, "plain", add_user(admin, "plain"))
+    member = ConsoleUser(harness, "plain", add_user(admin, "plain"))
     assert "Administrators can view and add project members" in member.get("/console/people").main
     assert "You do not have permission to list users" in member.get("/console/users").main
     projects = member.get("/console/projects")
@@ -187,15 +189,15 @@ def test_members_see_only_their_own_data(site: ConsoleHarness, admin: ConsoleUse
     assert "vCPUs 0 of 20" in member.get("/console/limits").main
 
 
-def test_limits_can_be_changed(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_limits_can_be_changed(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """Changed limits of all services are saved in display units, including object quotas."""
     limits_path = admin.post("/console/projects", name="mercury").path + "/limits"
     account = f"AUTH_{limits_path.split('/')[-2]}"
-    site.run(site.store.model.create_container(account, "c", policy=None, change={}))
+    harness.run(harness.store.model.create_container(account, "c", policy=None, change={}))
     draft = Draft("", {}, etag="e")
-    site.run(site.store.model.put_bytes(ObjectName(account, "c", "o"), bytes(2000), draft))
+    harness.run(harness.store.model.put_bytes(ObjectName(account, "c", "o"), bytes(2000), draft))
     page = admin.get(limits_path)
-    assert len(site.calls) <= API_CALLS_MAX + 1  # The project, and six services' quotas.
+    assert len(harness.calls) <= API_CALLS_MAX + 1  # The project, and six services' quotas.
     names = page.values("//input[@inputmode]/@name")
     fields = dict(zip(names, page.values("//input[@inputmode]/@value"), strict=True))
     assert (fields["Servers.ram"], fields["Objects.bytes"]) == ("50", "")
@@ -219,7 +221,7 @@ def test_limits_can_be_changed(site: ConsoleHarness, admin: ConsoleUser) -> None
 
 
 def test_application_credential_is_shown_as_clouds_yaml(
-    site: ConsoleHarness, admin: ConsoleUser
+    harness: ConsoleHarness, admin: ConsoleUser
 ) -> None:
     """It has fewer roles than its creator, its secret is shown once, and it can be deleted."""
     assert admin.post("/console/credentials", name="none", life="unlimited").status == 400
@@ -297,20 +299,20 @@ def test_identity_provider_can_be_managed(admin: ConsoleUser) -> None:
     assert gone.values("//a[@class='name']") == []
 
 
-def test_members_cannot_see_providers(site: ConsoleHarness, admin: ConsoleUser) -> None:
-    member = ConsoleUser(site, "visitor", add_user(admin, "visitor"))
+def test_members_cannot_see_providers(harness: ConsoleHarness, admin: ConsoleUser) -> None:
+    member = ConsoleUser(harness, "visitor", add_user(admin, "visitor"))
     assert "Only administrators" in member.get("/console/providers").main
     assert member.post("/console/mappings", name="own").status == 400
 
 
 def test_stale_page_is_rejected_after_another_login(
-    site: ConsoleHarness, admin: ConsoleUser
+    harness: ConsoleHarness, admin: ConsoleUser
 ) -> None:
     """The check works without JavaScript.
 
     Uploads send the same `shown_in` value as forms, so they cannot continue as the next user.
     """
-    password, tabs = add_user(admin, "next"), ConsoleUser(site)
+    password, tabs = add_user(admin, "next"), ConsoleUser(harness)
     page = tabs.get("/console/keys")
     [mark] = set(page.values("//input[@name='shown_in']/@value | //body/@data-mark"))
     assert tabs.post("/console/keys/delete", shown_in=mark).status == 200
@@ -320,14 +322,16 @@ def test_stale_page_is_rejected_after_another_login(
     assert tabs.post(f"/console/bucket/any/sign?shown_in={mark}").status == 409
 
 
-def test_commands_for_administrators_use_user_ids(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_commands_for_administrators_use_user_ids(
+    harness: ConsoleHarness, admin: ConsoleUser
+) -> None:
     """Names are user-controlled, and another domain may have the same name."""
     name = "x; touch owned"
     password = add_user(admin, name, "reader")
-    snippets = ConsoleUser(site, name, password).get("/console/people").values("//pre/text()")
+    snippets = ConsoleUser(harness, name, password).get("/console/people").values("//pre/text()")
     grants = f"//tr[contains(., '{name}')]//input[@name='grant']/@value"
     admin.post("/console/people/take", grant=admin.get("/console/people").values(grants))
-    snippets += ConsoleUser(site, name, password).get("/console/keys").values("//code/text()")
+    snippets += ConsoleUser(harness, name, password).get("/console/keys").values("//code/text()")
     commands = [snippet for snippet in snippets if "--user" in snippet]
     assert [bool(re.search("--user [0-9a-f]{32}( |$)", command)) for command in commands] == [
         True,
@@ -337,13 +341,13 @@ def test_commands_for_administrators_use_user_ids(site: ConsoleHarness, admin: C
 
 @pytest.mark.parametrize("attribute", ["swift:quota-bytes", "meta:quota-bytes"])
 def test_clearing_the_object_quota_removes_it(
-    site: ConsoleHarness, admin: ConsoleUser, attribute: str
+    harness: ConsoleHarness, admin: ConsoleUser, attribute: str
 ) -> None:
     """An empty field means unlimited, while 0 is a quota of zero bytes."""
     name = attribute.replace(":", "-")
     limits_path = admin.post("/console/projects", name=name).path + "/limits"
     account = f"AUTH_{limits_path.split('/')[-2]}"
-    site.run(site.store.model.update_account(account, {attribute: "3000000000"}))
+    harness.run(harness.store.model.update_account(account, {attribute: "3000000000"}))
     field = "//input[@name='Objects.bytes']/@value"
     assert admin.get(limits_path).values(field) == ["3"]
     for value, shown in (("", ""), ("0", "0"), (" ", "")):

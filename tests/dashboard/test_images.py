@@ -14,15 +14,15 @@ API_CALLS_MAX = 6
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
     harness = ConsoleHarness(tmp_path_factory.mktemp("images"))
     yield harness
     harness.close()
 
 
 @pytest.fixture(scope="module")
-def admin(site: ConsoleHarness) -> ConsoleUser:
-    return ConsoleUser(site)
+def admin(harness: ConsoleHarness) -> ConsoleUser:
+    return ConsoleUser(harness)
 
 
 def upload_image(user: ConsoleUser, name: str, data: bytes = bytes(512)) -> str:
@@ -32,19 +32,19 @@ def upload_image(user: ConsoleUser, name: str, data: bytes = bytes(512)) -> str:
     return image_path
 
 
-def test_image_import_from_url(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_image_import_from_url(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """The image is named after its file, and its page offers to start a server."""
     web = WebServer()
     web.files["/debian%2012.raw"] = bytes(4096)
     image_path = admin.post("/console/images", url=f"{web.url}/debian%2012.raw").path
     page = admin.until(image_path, "Active")
     web.close()
-    assert len(site.calls) <= API_CALLS_MAX
+    assert len(harness.calls) <= API_CALLS_MAX
     assert page.values("//h1/text()") == ["debian 12"]
     [start] = page.values("//a[text()='Create server']/@href")
     assert start == f"/console/servers/new?image={image_path.rpartition('/')[2]}"
     assert "debian 12 Active 4.10 KB" in admin.get("/console/images").main
-    assert len(site.calls) <= API_CALLS_MAX
+    assert len(harness.calls) <= API_CALLS_MAX
 
 
 def test_failed_url_import_shows_error(admin: ConsoleUser) -> None:
@@ -58,7 +58,7 @@ def test_failed_url_import_shows_error(admin: ConsoleUser) -> None:
     assert "cannot be found" in admin.until(image_path, "The image import failed").main
 
 
-def test_image_upload_from_file(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_image_upload_from_file(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """The upload is streamed, and a format mismatch shows the service's error message."""
     image_path = upload_image(admin, "own")
     assert "Active" in admin.get(image_path).main
@@ -69,13 +69,13 @@ def test_image_upload_from_file(site: ConsoleHarness, admin: ConsoleUser) -> Non
     assert "qcow2" in rejected.text
 
 
-def test_image_sharing(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_image_sharing(harness: ConsoleHarness, admin: ConsoleUser) -> None:
     """An image is offered to a project by name, accepted there, and then unshared."""
     image_path = upload_image(admin, "shared")
     unknown = admin.post(f"{image_path}/share", project="nowhere")
     assert "Project nowhere was not found" in unknown.values("//p[@role='alert']/text()")[0]
     assert "demo pending" in admin.post(f"{image_path}/share", project="demo").main
-    demo = ConsoleUser(site, "demo", "demo")
+    demo = ConsoleUser(harness, "demo", "demo")
     assert "Shared with demo" in demo.get("/console/images").main
     assert "Shared with demo" in demo.get(image_path).main
     demo.post(f"{image_path}/accept")
@@ -88,12 +88,16 @@ def test_image_sharing(site: ConsoleHarness, admin: ConsoleUser) -> None:
     assert "Public" in demo.get("/console/images").main
 
 
-def test_resources_created_from_image_are_listed(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_resources_created_from_image_are_listed(
+    harness: ConsoleHarness, admin: ConsoleUser
+) -> None:
     """They appear on the image's page and in the delete confirmation."""
     image_path = upload_image(admin, "base")
     image = image_path.rpartition("/")[2]
     attributes = {"name": "grown", "size": 1, "imageRef": image}
-    reply = site.call_api(admin, "POST", f"/volume/v3/{'a' * 32}/volumes", {"volume": attributes})
+    reply = harness.call_api(
+        admin, "POST", f"/volume/v3/{'a' * 32}/volumes", {"volume": attributes}
+    )
     assert reply.status == 202
     assert "grown volume" in admin.until(image_path, "grown").main
     confirmation = admin.post("/console/images/delete", image=[image])

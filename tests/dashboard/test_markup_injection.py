@@ -83,7 +83,7 @@ def create_objects(resources: CloudResources) -> None:
 def create_infrastructure(resources: CloudResources) -> str:
     """Create compute, network and volume resources with markup, and return the server ID."""
     text_fields: dict[str, Any] = {"name": LONG_PAYLOAD, "description": LONG_PAYLOAD}
-    make, metadata = resources.make, {SHORT_PAYLOAD: LONG_PAYLOAD}
+    make, metadata = resources.create, {SHORT_PAYLOAD: LONG_PAYLOAD}
     image = make(
         "image",
         "",
@@ -179,7 +179,7 @@ def create_load_balancer(resources: CloudResources) -> None:
     listener = {**name_field, "protocol": "HTTP", "protocol_port": 80, "default_pool": pool}
     listener["l7policies"] = [{"action": "REJECT", "rules": [rule]}]
     subnet = resources.id_of("subnet", LONG_PAYLOAD)
-    resources.make(
+    resources.create(
         "balancer", "loadbalancer", vip_subnet_id=subnet, listeners=[listener], **name_field
     )
     secret = {"payload": "AA==", "payload_content_encoding": "base64", **name_field}
@@ -198,9 +198,9 @@ def create_queues(resources: CloudResources) -> None:
 
 def create_identities(resources: CloudResources) -> None:
     text_fields, post = {"name": SHORT_PAYLOAD, "description": LONG_PAYLOAD}, resources.post
-    project = resources.make("project", "project", **text_fields)
-    user = resources.make("user", "user", email=LONG_PAYLOAD, **text_fields)
-    group = resources.make("group", "group", **text_fields)
+    project = resources.create("project", "project", **text_fields)
+    user = resources.create("user", "user", email=LONG_PAYLOAD, **text_fields)
+    group = resources.create("group", "group", **text_fields)
     role = resources.api_request("POST", "/identity/v3/roles", {"role": text_fields})["role"]["id"]
     resources.api_request("PUT", f"/identity/v3/groups/{group}/users/{user}")
     for actor in (f"users/{user}", f"groups/{group}", "users/{me}"):
@@ -214,7 +214,7 @@ def create_identities(resources: CloudResources) -> None:
     iam.put_user_policy(
         UserName="hostile", PolicyName="hostile", PolicyDocument=json.dumps(iam_policy)
     )
-    resources.make("credential", "application_credential", **text_fields)
+    resources.create("credential", "application_credential", **text_fields)
     post(
         "/console/providers",
         name="hostile",

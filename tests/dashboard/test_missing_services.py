@@ -32,25 +32,25 @@ def test_each_page_declares_its_required_services() -> None:
     ]
 
 
-def test_the_menu_follows_the_catalog(own_site: ConsoleHarness) -> None:
+def test_the_menu_follows_the_catalog(private_harness: ConsoleHarness) -> None:
     """Covers a disabled service, a deleted one and one without endpoints.
 
     A service with two types stays in the menu while either type remains.
     """
-    site, admin = own_site, ConsoleUser(own_site)
+    harness, admin = private_harness, ConsoleUser(private_harness)
     before = admin.get("/console/people").values(MENU_XPATH)
-    calls = list(site.calls)
-    disable_services(site, admin, "orchestration", "block-storage")
+    calls = list(harness.calls)
+    disable_services(harness, admin, "orchestration", "block-storage")
     [alarming], [image] = (
-        get_service_ids(site, admin, "alarming"),
-        get_service_ids(site, admin, "image"),
+        get_service_ids(harness, admin, "alarming"),
+        get_service_ids(harness, admin, "image"),
     )
-    site.call_api(admin, "DELETE", f"/identity/v3/services/{alarming}")
-    endpoints = site.call_api(admin, "GET", f"/identity/v3/endpoints?service_id={image}")
+    harness.call_api(admin, "DELETE", f"/identity/v3/services/{alarming}")
+    endpoints = harness.call_api(admin, "GET", f"/identity/v3/endpoints?service_id={image}")
     for endpoint in endpoints.body["endpoints"]:
-        site.call_api(admin, "DELETE", f"/identity/v3/endpoints/{endpoint['id']}")
+        harness.call_api(admin, "DELETE", f"/identity/v3/endpoints/{endpoint['id']}")
     page = admin.get("/console/people")
-    assert site.calls == calls
+    assert harness.calls == calls
     assert set(before) - set(page.values(MENU_XPATH)) == {"Stacks", "Alarms", "Images"}
     assert page.values("//div[@id='key-help']//dd/text()")[3:] == page.values(
         "//nav[@id='places']//a[@data-key]/text()"
@@ -58,14 +58,14 @@ def test_the_menu_follows_the_catalog(own_site: ConsoleHarness) -> None:
     for response in (admin.get("/console/stacks"), admin.post("/console/stacks", name="s")):
         assert (response.status, response.values("//*[@role='alert']")) == (404, [])
         assert "not available This page requires orchestration" in response.main
-        assert all("/identity/" in call for call in site.calls)
+        assert all("/identity/" in call for call in harness.calls)
 
 
-def test_absent_service_is_not_reported_as_down(own_site: ConsoleHarness) -> None:
+def test_absent_service_is_not_reported_as_down(private_harness: ConsoleHarness) -> None:
     """The operator API is not served here. With only identity, no link leads to a missing page."""
-    site, admin = own_site, ConsoleUser(own_site)
+    harness, admin = private_harness, ConsoleUser(private_harness)
     assert "Some data is unavailable" in admin.get("/console/overview").main
-    disable_services(site, admin, *REQUIRED_SERVICES, "volumev3")
+    disable_services(harness, admin, *REQUIRED_SERVICES, "volumev3")
     page = admin.get("/console/overview")
     assert "Needs attention" not in page.main
     assert page.values(MENU_XPATH) == [
@@ -75,26 +75,26 @@ def test_absent_service_is_not_reported_as_down(own_site: ConsoleHarness) -> Non
     assert page.values("//nav//h2/text()") == ["Storage", "Project", "Admin"]
     for link in set(page.values("//a[starts-with(@href, '/')]/@href")):
         assert admin.get(link).status == 200
-        assert all("/identity/" in call for call in site.calls)
+        assert all("/identity/" in call for call in harness.calls)
 
 
-def test_server_form_is_hidden_without_compute_hosts(own_site: ConsoleHarness) -> None:
-    member, admin = ConsoleUser(own_site, "demo", "demo"), ConsoleUser(own_site)
+def test_server_form_is_hidden_without_compute_hosts(private_harness: ConsoleHarness) -> None:
+    member, admin = ConsoleUser(private_harness, "demo", "demo"), ConsoleUser(private_harness)
     paths = "/console/servers", "/console/servers/new"
     for path in paths:
         page = member.get(path)
         assert "No compute hosts are available. An administrator can add" in page.main
         assert page.values("//main//form | //main//a[contains(@href, '/new')]") == []
         assert "--without compute" in admin.get(path).main
-    own_site.add_host()
+    private_harness.add_host()
     for path in paths:
         assert "No compute hosts" not in member.get(path).main
-        assert len(own_site.calls) <= (7 if path.endswith("/new") else 6)
+        assert len(private_harness.calls) <= (7 if path.endswith("/new") else 6)
 
 
-def test_error_page_shows_request_ids(own_site: ConsoleHarness) -> None:
+def test_error_page_shows_request_ids(private_harness: ConsoleHarness) -> None:
     """It shows the page's request ID and that of the failed service call, for any API."""
-    member = ConsoleUser(own_site, "demo", "demo")
+    member = ConsoleUser(private_harness, "demo", "demo")
     for path, count in (
         ("none", 0),
         ("server/no", 1),

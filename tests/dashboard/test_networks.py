@@ -25,10 +25,10 @@ PROJECT = "a" * 32
 class Cloud:
     """A project with a server on a private network that has an external gateway."""
 
-    def __init__(self, site: ConsoleHarness) -> None:
-        self.site, self.admin = site, ConsoleUser(site)
-        external = self.make("network", name="world", **{"router:external": True})
-        self.make(
+    def __init__(self, harness: ConsoleHarness) -> None:
+        self.harness, self.admin = harness, ConsoleUser(harness)
+        external = self.create("network", name="world", **{"router:external": True})
+        self.create(
             "subnet", network_id=external, ip_version=4, cidr="192.0.2.0/24", enable_dhcp=False
         )
         router_choice = f"new:{external}"
@@ -37,10 +37,10 @@ class Cloud:
         [network_href] = self.admin.get(map_path).values("//tr[@class='network']//a/@href")
         self.own = network_href.rpartition("/")[2]
         image = {"name": "i", "disk_format": "raw", "container_format": "bare"}
-        image_id = site.call_api(self.admin, "POST", "/image/v2/images", image).body["id"]
+        image_id = harness.call_api(self.admin, "POST", "/image/v2/images", image).body["id"]
         self.admin.put(f"/console/image/{image_id}/file", bytes(512))
         flavor = {"flavor": {"name": "tiny", "ram": 64, "vcpus": 1, "disk": 1}}
-        flavor_id = site.call_api(self.admin, "POST", "/compute/v2.1/flavors", flavor).body[
+        flavor_id = harness.call_api(self.admin, "POST", "/compute/v2.1/flavors", flavor).body[
             "flavor"
         ]["id"]
         fields = {"name": "web", "image": image_id, "flavor": flavor_id, "network": self.own}
@@ -48,38 +48,40 @@ class Cloud:
         # There is no host.
         self.admin.until(f"/console/server/{self.server}", "failed to start")
         device = {"device_id": self.server, "device_owner": "compute:nova"}
-        self.port = self.make("port", network_id=self.own, **device)
+        self.port = self.create("port", network_id=self.own, **device)
 
-    def make(self, kind: str, **attributes: Any) -> str:
+    def create(self, kind: str, **attributes: Any) -> str:
         """Create a network resource directly through the API, and return its ID."""
-        reply = self.site.call_api(self.admin, "POST", f"/network/v2.0/{kind}s", {kind: attributes})
+        reply = self.harness.call_api(
+            self.admin, "POST", f"/network/v2.0/{kind}s", {kind: attributes}
+        )
         assert reply.status == 201, reply
         return str(reply.body[kind]["id"])
 
 
 @pytest.fixture(scope="module")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cloud]:
-    site = ConsoleHarness(tmp_path_factory.mktemp("networks"))
-    yield Cloud(site)
-    site.close()
+    harness = ConsoleHarness(tmp_path_factory.mktemp("networks"))
+    yield Cloud(harness)
+    harness.close()
 
 
 def test_topology_links_to_everything_it_shows(cloud: Cloud) -> None:
     """The drawing has an external network, a router, a private network and a server."""
     page = cloud.admin.get("/console/networks/map")
-    assert len(cloud.site.calls) <= API_CALLS_MAX
+    assert len(cloud.harness.calls) <= API_CALLS_MAX
     assert page.values("//tbody/tr/@class") == ["outside", "network", "router", "server"]
     assert "web server 10.0.7." in page.main
     for link in page.values("//tbody//a/@href"):
         assert cloud.admin.get(link).status == 200
-        assert len(cloud.site.calls) <= API_CALLS_MAX
+        assert len(cloud.harness.calls) <= API_CALLS_MAX
 
 
 def test_markup_in_names_is_escaped(cloud: Cloud) -> None:
     """`check_page` inspects each of these pages."""
     name = '"><img src=x onerror=alert(1)>{{7*7}}'
     admin = cloud.admin
-    cloud.make("network", name=name)
+    cloud.create("network", name=name)
     admin.post("/console/images", name=name, format="raw")
     admin.post("/console/security-groups", name=name)
     admin.post("/console/people", name=name, role="member")
@@ -117,7 +119,7 @@ def test_floating_ip_lifecycle(cloud: Cloud) -> None:
     Compute reports a server's ports, and has none for a server without a host.
     """
     form = cloud.admin.get("/console/addresses")
-    assert len(cloud.site.calls) <= API_CALLS_MAX
+    assert len(cloud.harness.calls) <= API_CALLS_MAX
     [network] = form.values("//select[@name='network']/option/@value")
     rejected = cloud.admin.post("/console/addresses", network=network, server=cloud.server)
     assert "no network yet" in rejected.values("//p[@role='alert']/text()")[0]
@@ -126,7 +128,7 @@ def test_floating_ip_lifecycle(cloud: Cloud) -> None:
     assert "floating IP 192.0.2." in cloud.admin.get(f"/console/network/{network}").main
     association = {"floatingip": {"port_id": cloud.port}}
     path = f"/network/v2.0/floatingips/{address}"
-    assert cloud.site.call_api(cloud.admin, "PUT", path, association).status == 200
+    assert cloud.harness.call_api(cloud.admin, "PUT", path, association).status == 200
     assert cloud.admin.get("/console/addresses").values("//tbody//a/text()") == ["web"]
     assert "Disassociate 192.0.2." in cloud.admin.post(f"/console/address/{address}").main
     assert (
@@ -147,7 +149,7 @@ def test_security_group_rules_can_be_managed(cloud: Cloud) -> None:
     ports = {**rule, "kind": "other", "port": "8000 - 8080", "source": "group", "range": ""}
     page = cloud.admin.post(f"{group_path}/allow", **ports)
     assert "Inbound TCP 8000 to 8080 servers in front" in page.main
-    assert len(cloud.site.calls) <= API_CALLS_MAX
+    assert len(cloud.harness.calls) <= API_CALLS_MAX
     rejected = cloud.admin.post(f"{group_path}/allow", **{**rule, "range": "nonsense"})
     assert rejected.values("//p[@role='alert']")
     assert rejected.values("//input[@name='range']/@value") == ["nonsense"]
@@ -176,7 +178,7 @@ def test_backup_is_restored_to_new_volume(cloud: Cloud) -> None:
     [volume] = page.values("//input[@name='volume']/@value")
     cloud.admin.post("/console/backups", volume=volume, name="monday")
     page = cloud.admin.until("/console/backups", "Create volume")
-    assert len(cloud.site.calls) <= API_CALLS_MAX
+    assert len(cloud.harness.calls) <= API_CALLS_MAX
     [backup] = page.values("//input[@name='backup']/@value")
     cloud.admin.post(f"/console/backup/{backup}/restore", name="monday restored")
     cloud.admin.until("/console/volumes", "monday restored available")
@@ -209,13 +211,13 @@ def test_invalid_port_is_rejected(port: str) -> None:
 @pytest.mark.parametrize("kind", ["network", "security-group"])
 def test_long_lists_are_paginated_by_100(tmp_path: Path, kind: str) -> None:
     """Rows are sorted by name, and each appears once."""
-    with contextlib.closing(ConsoleHarness(tmp_path)) as site:
-        admin, name = ConsoleUser(site), kind.replace("-", "_")
+    with contextlib.closing(ConsoleHarness(tmp_path)) as harness:
+        admin, name = ConsoleUser(harness), kind.replace("-", "_")
         limits = {name: -1, "security_group_rule": -1}
-        site.call_api(admin, "PUT", f"/network/v2.0/quotas/{PROJECT}", {"quota": limits})
+        harness.call_api(admin, "PUT", f"/network/v2.0/quotas/{PROJECT}", {"quota": limits})
         names = [f"z{number:03}" for number in range(105)]
         body = {f"{name}s": [{"name": item_name} for item_name in names]}
-        assert site.call_api(admin, "POST", f"/network/v2.0/{kind}s", body).status == 201
+        assert harness.call_api(admin, "POST", f"/network/v2.0/{kind}s", body).status == 201
         first = admin.get(f"/console/{kind}s")
         [link] = first.values("//a[starts-with(., 'Next ')]/@href")
         last = admin.get(link)
@@ -247,4 +249,4 @@ def test_pages_do_not_query_data_they_do_not_show(cloud: Cloud) -> None:
     assert any("network.external IN" in condition for condition in networks), networks
     # The page shows only server names.
     assert not any("server.flavor" in statement for statement in statements)
-    assert not any(call.endswith("/ports") for call in cloud.site.calls)
+    assert not any(call.endswith("/ports") for call in cloud.harness.calls)

@@ -34,37 +34,39 @@ SSE = "x-amz-server-side-encryption"
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
     harness = ConsoleHarness(tmp_path_factory.mktemp("objects"), objects=True)
     yield harness
     harness.close()
 
 
 @pytest.fixture(scope="module")
-def admin(site: ConsoleHarness) -> ConsoleUser:
-    return ConsoleUser(site)
+def admin(harness: ConsoleHarness) -> ConsoleUser:
+    return ConsoleUser(harness)
 
 
 class BucketFixture:
     """A new bucket, with its console pages and direct access through both APIs."""
 
-    def __init__(self, site: ConsoleHarness, admin: ConsoleUser, name: str) -> None:
-        self.site, self.admin, self.name = site, admin, name
+    def __init__(self, harness: ConsoleHarness, admin: ConsoleUser, name: str) -> None:
+        self.harness, self.admin, self.name = harness, admin, name
         self.url = admin.post("/console/buckets", name=name).path
         self.context = self.context_of(admin)
-        self.client = Bucket(self.context, site.run(get_or_create_account(self.context)), name)
+        self.client = Bucket(self.context, harness.run(get_or_create_account(self.context)), name)
 
     def context_of(self, user: ConsoleUser) -> PageRequest:
-        context = PageRequest(self.site.site, Request("GET", "/", "", {}), {"bucket": self.name})
-        context.set_session(self.site.run(validate_token(context, user.token)))
+        context = PageRequest(
+            self.harness.console_context, Request("GET", "/", "", {}), {"bucket": self.name}
+        )
+        context.set_session(self.harness.run(validate_token(context, user.token)))
         return context
 
     def s3(self, method: str, key: str, body: bytes = b"", **query: str) -> Reply:
-        reply: Reply = self.site.run(self.client.request(method, key, query=query, body=body))
+        reply: Reply = self.harness.run(self.client.request(method, key, query=query, body=body))
         return reply
 
     def swift(self, method: str, *key: str, **options: Any) -> Any:
-        return self.site.run(self.context.objects(method, self.name, *key, **options))
+        return self.harness.run(self.context.objects(method, self.name, *key, **options))
 
     def fill(self, *keys: str) -> None:
         """Create objects whose content is their name. Folder markers are empty."""
@@ -84,14 +86,14 @@ class BucketFixture:
     def open_zip(self, user: ConsoleUser, **fields: list[str]) -> Any:
         context = self.context_of(user)
         context.form = fields
-        return self.site.run(zip_download.download_zip(context))
+        return self.harness.run(zip_download.download_zip(context))
 
 
 @pytest.fixture
 def bucket(
-    site: ConsoleHarness, admin: ConsoleUser, request: pytest.FixtureRequest
+    harness: ConsoleHarness, admin: ConsoleUser, request: pytest.FixtureRequest
 ) -> BucketFixture:
-    return BucketFixture(site, admin, hashlib.md5(request.node.name.encode()).hexdigest())
+    return BucketFixture(harness, admin, hashlib.md5(request.node.name.encode()).hexdigest())
 
 
 def alert_of(page: LoadedPage) -> str:
@@ -138,7 +140,7 @@ def test_rename_preserves_all_properties(bucket: BucketFixture) -> None:
         SSE: "aws:kms",
     }
     headers = {"Content-Type": "text/csv", "Cache-Control": "no-cache"}
-    bucket.site.run(
+    bucket.harness.run(
         bucket.client.request("PUT", HOSTILE_NAME, query=properties, headers=headers, body=b"1,2")
     )
 
@@ -172,7 +174,7 @@ def test_concurrent_write_survives_rename(
     bucket: BucketFixture, monkeypatch: pytest.MonkeyPatch, step: str, expected: dict[str, str]
 ) -> None:
     bucket.fill("a")
-    call = bucket.site.store.call
+    call = bucket.harness.store.call
 
     async def write_first(method: str, path: str, *args: Any, **options: Any) -> Reply:
         if method == step:
@@ -180,7 +182,7 @@ def test_concurrent_write_survives_rename(
             await bucket.client.request("PUT", "a", body=b"newer")
         return await call(method, path, *args, **options)
 
-    monkeypatch.setattr(bucket.site.store, "call", write_first)
+    monkeypatch.setattr(bucket.harness.store, "call", write_first)
     assert "It changed" in alert_of(bucket.rename("a", "b"))
     assert bucket.contents() == expected
 
@@ -257,10 +259,10 @@ def test_reader_downloads_a_zip(bucket: BucketFixture, monkeypatch: pytest.Monke
     monkeypatch.setattr(zipfile, "ZIP64_LIMIT", 8)
     bucket.fill("p/é.txt", "p/d/../../up", "p/d/empty/", "p/d/1234", "p/other")
     bucket.s3("PUT", "p/d/zero")
-    reader = ConsoleUser(bucket.site, "rita", add_user(bucket.admin, "rita", "reader"))
+    reader = ConsoleUser(bucket.harness, "rita", add_user(bucket.admin, "rita", "reader"))
     assert "Download ZIP" in reader.get(bucket.url).main
     response = bucket.open_zip(reader, object=["p/é.txt"], folder=["p/d/"])
-    archive = zipfile.ZipFile(io.BytesIO(bucket.site.run(read_response_body(response))))
+    archive = zipfile.ZipFile(io.BytesIO(bucket.harness.run(read_response_body(response))))
     assert {name: archive.read(name).decode() for name in archive.namelist()} == {
         "é.txt": "p/é.txt",
         "d/._/._/up": "p/d/../../up",
@@ -287,7 +289,7 @@ def test_change_breaks_the_zip_download(
             received.write(piece)
 
     with pytest.raises(RingstackError):
-        bucket.site.run(receive())
+        bucket.harness.run(receive())
     assert not zipfile.is_zipfile(received)
 
 
@@ -296,7 +298,7 @@ def test_zip_download_stops_when_the_browser_disconnects(
 ) -> None:
     """The server normally produces the whole response to a POST, even without a client."""
     monkeypatch.setattr(zip_download, "RANGE_BYTES", 1)
-    site, size, ended = bucket.site, 300, asyncio.Event()
+    harness, size, ended = bucket.harness, 300, asyncio.Event()
     bucket.s3("PUT", "large", bytes(size))
     read_range = zip_download._read_range
     starts: list[int] = []
@@ -310,7 +312,7 @@ def test_zip_download_stops_when_the_browser_disconnects(
         task = asyncio.current_task()
         assert task is not None
         task.add_done_callback(lambda _: ended.set())
-        return await site.console.handle(request)
+        return await harness.console.handle(request)
 
     async def cancel_download() -> None:
         server = ApiServer(handle)
@@ -328,23 +330,23 @@ def test_zip_download_stops_when_the_browser_disconnects(
         await server.stop()
 
     monkeypatch.setattr(zip_download, "_read_range", read_and_yield)
-    site.run(cancel_download())
+    harness.run(cancel_download())
     assert len(starts) < size / 2
-    assert not site.site.zip_downloads
+    assert not harness.console_context.zip_downloads
 
 
 def test_open_zip_downloads_are_limited_per_user(bucket: BucketFixture) -> None:
     """Failed, finished and never started responses all release their slot."""
     bucket.fill("one")
-    site, admin = bucket.site, bucket.admin
+    harness, admin = bucket.harness, bucket.admin
     assert bucket.post("zip", object="missing").status == 404
     first, *others = (bucket.open_zip(admin, object=["one"]) for _ in range(4))
     with pytest.raises(Refused, match="4 ZIP downloads"):
         bucket.open_zip(admin, object=["one"])
-    site.run(read_response_body(first))
+    harness.run(read_response_body(first))
     for response in (*others, bucket.open_zip(admin, object=["one"])):
-        site.run(response.body.aclose())
-    assert not site.site.zip_downloads
+        harness.run(response.body.aclose())
+    assert not harness.console_context.zip_downloads
 
 
 def test_zip_entry_names_are_safe_and_distinct() -> None:
@@ -367,7 +369,7 @@ def test_link_works_until_it_expires(
     bucket: BucketFixture, monkeypatch: pytest.MonkeyPatch, duration: str, unit: str
 ) -> None:
     bucket.fill(HOSTILE_NAME)
-    name, site = encode_form_name(HOSTILE_NAME), bucket.site
+    name, harness = encode_form_name(HOSTILE_NAME), bucket.harness
     for invalid in ("", "0", "1.5", "9" * 18):
         assert "whole number" in alert_of(
             bucket.post("share", name=name, duration=invalid, unit=unit)
@@ -375,9 +377,9 @@ def test_link_works_until_it_expires(
     link = bucket.post("share", name=name, duration=duration, unit=unit).values("//pre/text()")[0]
     life_s, statuses = int(duration) * {"days": 1, "years": 365}[unit] * 86_400, []
     for elapsed_s in (life_s - 600, life_s + 600):
-        monkeypatch.setattr(site.env, "ahead_us", elapsed_s * 1_000_000)
+        monkeypatch.setattr(harness.env, "ahead_us", elapsed_s * 1_000_000)
         target, headers = link.removeprefix("http://cloud.test:8080"), {"Host": "cloud.test:8080"}
-        statuses.append(site.run(site.store.call("GET", target, headers=headers)).status)
+        statuses.append(harness.run(harness.store.call("GET", target, headers=headers)).status)
     assert statuses == [200, 403]
 
 

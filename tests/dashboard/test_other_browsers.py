@@ -27,8 +27,8 @@ resources: {slow: {type: OS::Heat::TestResource, properties: {action_wait_secs: 
 """
 
 
-def log_in(page: Any, cloud: RunningCloud, site: str) -> None:
-    page.goto(f"{site}/console")
+def log_in(page: Any, cloud: RunningCloud, origin: str) -> None:
+    page.goto(f"{origin}/console")
     page.get_by_label("User name").fill("admin")
     page.get_by_label("Password").fill(cloud.env["OS_PASSWORD"])
     page.keyboard.press("Enter")
@@ -37,8 +37,14 @@ def log_in(page: Any, cloud: RunningCloud, site: str) -> None:
 
 def test_each_origin_has_a_separate_cookie(admin: ConsoleClient) -> None:
     """Tunnelled clouds must not log each other out, and login must work after dropping HTTPS."""
-    sites = "http://host", "https://host", "http://host:5000", "https://host:5000", "http://host:51"
-    assert len({cookie_name_for(site) for site in sites}) == len(sites)
+    origins = (
+        "http://host",
+        "https://host",
+        "http://host:5000",
+        "https://host:5000",
+        "http://host:51",
+    )
+    assert len({cookie_name_for(origin) for origin in origins}) == len(origins)
     assert cookie_name_for("http://[::1]") == cookie_name_for("http://host")
     both = f"{cookie_name_for('http://127.0.0.1:1')}=theirs; {admin.cookie_name}={admin.cookie()}"
     assert admin.get("/console/keys", Cookie=both).path == "/console/keys"
@@ -48,12 +54,12 @@ def test_referer_is_checked_when_origin_is_missing(
     admin: ConsoleClient, cloud: RunningCloud
 ) -> None:
     """Text browsers send no Origin, so a Referer that is a console page is accepted."""
-    console_page, form = f"{admin.site}/console/buckets", urlencode({"name": "by-lynx"}).encode()
+    console_page, form = f"{admin.origin}/console/buckets", urlencode({"name": "by-lynx"}).encode()
     for headers in (
         {},
         {"Referer": f"{cloud.env['AWS_ENDPOINT_URL']}/console/buckets"},
-        {"Referer": f"{admin.site}0/console/buckets"},
-        {"Referer": f"{admin.site}/screen/vnc.html"},
+        {"Referer": f"{admin.origin}0/console/buckets"},
+        {"Referer": f"{admin.origin}/screen/vnc.html"},
         {"Referer": console_page, "Origin": "null"},
     ):
         assert admin.send("/console/buckets", form, headers).status == 400
@@ -67,7 +73,7 @@ def test_login_returns_to_the_form_page(cloud: RunningCloud) -> None:
     """If that page was a form response, login leads to the overview. Logout needs no login."""
     anonymous = ConsoleClient(cloud)
     for before, next_page in (("stacks/new", "stacks/new"), ("credentials", "overview")):
-        headers = {"Origin": anonymous.site, "Referer": f"{anonymous.site}/console/{before}"}
+        headers = {"Origin": anonymous.origin, "Referer": f"{anonymous.origin}/console/{before}"}
         page = anonymous.send("/console/stacks", b"name=app", headers)
         assert page.values("//input[@name='next']/@value") == [f"/console/{next_page}"]
     assert anonymous.post("/console/logout").status == 200

@@ -27,7 +27,7 @@ PATH = "/console/overview/metrics"
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
     harness = ConsoleHarness(tmp_path_factory.mktemp("charts"), objects=True)
     env, start_us = harness.env, harness.env.wall_us()
     with pytest.MonkeyPatch.context() as patch:
@@ -43,7 +43,7 @@ def values_of(page: LoadedPage, name: str) -> list[str]:
     return values.split("|")
 
 
-def store_scrape(site: ConsoleHarness, metrics: Metrics, used_bytes: int) -> None:
+def store_scrape(harness: ConsoleHarness, metrics: Metrics, used_bytes: int) -> None:
     """Store a proxy's metrics as its node does, and let a minute pass."""
     samples = [
         *parse_exposition(metrics.exposition().text()),
@@ -53,15 +53,15 @@ def store_scrape(site: ConsoleHarness, metrics: Metrics, used_bytes: int) -> Non
     for sample in samples:
         sample.labels.update(node="node1", process="proxy-0")
     apps, context = InProcessClient(), RequestContext(Policy((), Path("none")), SERVICE)
-    apps.add(*site.apps)
-    scrape = Scrape(site.env.wall_us() // 1000 + 30_000, samples)
-    assert site.run(apps.request(context, "POST", "/prometheus/node/node1", scrape))[0] == 204
-    site.env.advance(60)
+    apps.add(*harness.apps)
+    scrape = Scrape(harness.env.wall_us() // 1000 + 30_000, samples)
+    assert harness.run(apps.request(context, "POST", "/prometheus/node/node1", scrape))[0] == 204
+    harness.env.advance(60)
 
 
-def test_cloud_charts_count_each_request_once(site: ConsoleHarness) -> None:
+def test_cloud_charts_count_each_request_once(harness: ConsoleHarness) -> None:
     """Covers the first scrape, a status class that appears later, a restart and an outage."""
-    admin, metrics = ConsoleUser(site), Metrics()
+    admin, metrics = ConsoleUser(harness), Metrics()
     assert admin.get(PATH).main.count("No data for this period") == 4
 
     def serve(count: int, status: int, api: str = "s3") -> None:
@@ -71,14 +71,14 @@ def test_cloud_charts_count_each_request_once(site: ConsoleHarness) -> None:
     serve(30, 200)
     serve(5, 404, "compute")
     serve(9, 200, "console")
-    store_scrape(site, metrics, 1000)
+    store_scrape(harness, metrics, 1000)
     assert values_of(admin.get(PATH), "S3 and Swift") == ["30/min"]
     serve(50, 200)
     serve(7, 503)
-    store_scrape(site, metrics, 2000)
+    store_scrape(harness, metrics, 2000)
     metrics = Metrics()
     serve(3, 200)
-    store_scrape(site, metrics, 2500)
+    store_scrape(harness, metrics, 2500)
     page = admin.get(PATH)
     assert values_of(page, "S3 and Swift") == ["30/min", "57/min", "3/min"]
     assert values_of(page, "Client (4xx)") == ["5/min", "0/min", "0/min"]
@@ -86,26 +86,26 @@ def test_cloud_charts_count_each_request_once(site: ConsoleHarness) -> None:
     assert values_of(page, "Median") == ["17.5 ms"] * 3  # The middle of the bucket.
     assert values_of(page, "All disks") == ["1 KB", "2 KB", "2.5 KB"]
 
-    site.env.advance(600)
+    harness.env.advance(600)
     serve(1000, 200)
-    store_scrape(site, metrics, 2500)
+    store_scrape(harness, metrics, 2500)
     serve(4, 200)
-    store_scrape(site, metrics, 2500)
+    store_scrape(harness, metrics, 2500)
     values = values_of(admin.get(PATH), "S3 and Swift")
     assert (values[-1], "1,003/min" in values) == ("4/min", False)
     assert "unavailable" not in admin.get(f"{PATH}?span=day").main
-    assert "All disks" not in ConsoleUser(site, "demo", "demo").get(PATH).main
+    assert "All disks" not in ConsoleUser(harness, "demo", "demo").get(PATH).main
 
 
-def test_project_charts_count_only_the_project(site: ConsoleHarness) -> None:
-    admin, member = ConsoleUser(site), ConsoleUser(site, "demo", "demo")
-    counter = site.context.require(RequestCounter)
-    site.run(counter.store())
-    site.env.advance(90)
+def test_project_charts_count_only_the_project(harness: ConsoleHarness) -> None:
+    admin, member = ConsoleUser(harness), ConsoleUser(harness, "demo", "demo")
+    counter = harness.context.require(RequestCounter)
+    harness.run(counter.store())
+    harness.env.advance(90)
     for user, path in [(member, "flavors")] * 3 + [(member, "servers/no"), (admin, "servers/no")]:
-        site.call_api(user, "GET", f"/compute/v2.1/{path}")
-    site.run(counter.store())
-    site.env.advance(1)
+        harness.call_api(user, "GET", f"/compute/v2.1/{path}")
+    harness.run(counter.store())
+    harness.env.advance(1)
     page = member.get(PATH)
     assert values_of(page, "Other APIs")[-1] == "4/min"
     assert values_of(page, "4xx and 5xx")[-1] == "1/min"
@@ -114,15 +114,15 @@ def test_project_charts_count_only_the_project(site: ConsoleHarness) -> None:
 
 
 def test_failing_telemetry_affects_only_the_charts(
-    site: ConsoleHarness, monkeypatch: pytest.MonkeyPatch
+    harness: ConsoleHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(*_: Any) -> None:
         raise Unavailable("NoAnswer", "the meter daemon cannot be reached")
 
     monkeypatch.setattr(LocalMeasures, "calculate", fail)
-    member = ConsoleUser(site, "demo", "demo")
+    member = ConsoleUser(harness, "demo", "demo")
     assert member.get("/console/overview").values("//@data-charts") == [PATH]
-    assert not [call for call in site.calls if "/prometheus" in call]
+    assert not [call for call in harness.calls if "/prometheus" in call]
     page = member.get(PATH)
     assert (page.status, page.main.count("This chart is unavailable")) == (200, 4)
 

@@ -31,8 +31,8 @@ FAILING_TEMPLATE = {
 }
 
 
-def test_failures_appear_in_the_list_and_the_headline(own_site: ConsoleHarness) -> None:
-    member = ConsoleUser(own_site, "demo", "demo")
+def test_failures_appear_in_the_list_and_the_headline(private_harness: ConsoleHarness) -> None:
+    member = ConsoleUser(private_harness, "demo", "demo")
     assert member.get("/console/overview").values("//h1/text()")[0].startswith("No issues found")
 
     member.post("/console/stacks", name="app", template=json.dumps(FAILING_TEMPLATE))
@@ -41,16 +41,16 @@ def test_failures_appear_in_the_list_and_the_headline(own_site: ConsoleHarness) 
 
     rule = {"event_type": "compute.instance.*"}
     alarm = {"name": "busy", "type": "event", "event_rule": rule, "state": "alarm"}
-    assert own_site.call_api(member, "POST", "/alarming/v2/alarms", alarm).status == 201
+    assert private_harness.call_api(member, "POST", "/alarming/v2/alarms", alarm).status == 201
     member.post("/console/volumes", name="data", size="1")
     member.until("/console/volumes", "data available")
 
     async def fail_volume() -> None:
-        async with own_site.database.write() as db:
+        async with private_harness.database.write() as db:
             await db.execute(sa.update(volumes.TABLE).values(status="error_extending"))
 
-    own_site.run(fail_volume())
-    create_unschedulable_server(own_site, member)
+    private_harness.run(fail_volume())
+    create_unschedulable_server(private_harness, member)
 
     page = member.until("/console/overview", "Server web has failed")
     assert page.values("//ul[@class='todo']//b/text()") == [
@@ -65,17 +65,19 @@ def test_failures_appear_in_the_list_and_the_headline(own_site: ConsoleHarness) 
     )
 
 
-def create_unschedulable_server(site: ConsoleHarness, member: ConsoleUser) -> None:
+def create_unschedulable_server(harness: ConsoleHarness, member: ConsoleUser) -> None:
     """Create a server in a cloud without hosts."""
     flavor = {"name": "small", "ram": 64, "vcpus": 1, "disk": 1}
-    flavor_id = site.call_api(
-        ConsoleUser(site), "POST", "/compute/v2.1/flavors", {"flavor": flavor}
+    flavor_id = harness.call_api(
+        ConsoleUser(harness), "POST", "/compute/v2.1/flavors", {"flavor": flavor}
     ).body["flavor"]["id"]
     image = {"name": "disk", "disk_format": "raw", "container_format": "bare"}
-    image_id = site.call_api(member, "POST", "/image/v2/images", image).body["id"]
+    image_id = harness.call_api(member, "POST", "/image/v2/images", image).body["id"]
     assert member.put(f"/console/image/{image_id}/file", bytes(4096)).status < 300
     server = {"name": "web", "flavorRef": flavor_id, "imageRef": image_id}
-    assert site.call_api(member, "POST", "/compute/v2.1/servers", {"server": server}).status == 202
+    assert (
+        harness.call_api(member, "POST", "/compute/v2.1/servers", {"server": server}).status == 202
+    )
 
 
 def test_every_service_has_resource_types() -> None:
@@ -86,10 +88,10 @@ def test_every_service_has_resource_types() -> None:
     assert set(SOURCES_BY_SERVICE) <= catalog
 
 
-def test_failed_load_balancer_is_reported(own_site: ConsoleHarness) -> None:
-    member = ConsoleUser(own_site, "demo", "demo")
+def test_failed_load_balancer_is_reported(private_harness: ConsoleHarness) -> None:
+    member = ConsoleUser(private_harness, "demo", "demo")
     member.post("/console/networks", name="net", range="10.0.0.0/24", way="")
-    [subnet] = own_site.call_api(member, "GET", "/network/v2.0/subnets").body["subnets"]
+    [subnet] = private_harness.call_api(member, "GET", "/network/v2.0/subnets").body["subnets"]
     member.post(
         "/console/load-balancers", name="shop", subnet=subnet["id"], protocol="HTTP", check="HTTP"
     )
@@ -97,10 +99,12 @@ def test_failed_load_balancer_is_reported(own_site: ConsoleHarness) -> None:
     assert page.values("//h1/text()") == ["1 item needs attention"]
 
 
-def test_search_finds_queues_and_topics(own_site: ConsoleHarness) -> None:
-    member = ConsoleUser(own_site, "demo", "demo")
+def test_search_finds_queues_and_topics(private_harness: ConsoleHarness) -> None:
+    member = ConsoleUser(private_harness, "demo", "demo")
     member.post("/console/queues", name="orders")
-    own_site.run(call_sns(api_context(own_site, member), "CreateTopic", {"Name": "new-orders"}))
+    private_harness.run(
+        call_sns(api_context(private_harness, member), "CreateTopic", {"Name": "new-orders"})
+    )
     page = member.get("/console/search?q=order")
     assert page.values("//main//td/a/@href") == ["/console/queue/orders", "/console/topics"]
     assert "incomplete" not in page.main

@@ -27,7 +27,7 @@ HOSTILE_NAME = "a b/'; touch x; '<img src=x onerror=alert(1)>{{7*7}}é.txt"
 def upload_object(client: ConsoleClient, bucket: str, name: str, body: bytes) -> None:
     """Upload an object as the page's script does, regardless of bucket CORS rules."""
     [url] = json.loads(client.sign(bucket, {"method": "PUT", "name": name}).text)
-    assert dict(parse_qsl(urlsplit(url).query))[FOR_ORIGIN] == client.site
+    assert dict(parse_qsl(urlsplit(url).query))[FOR_ORIGIN] == client.origin
     with urlopen(Request(url, body, method="PUT"), timeout=60) as response:
         assert response.status == 200
 
@@ -228,7 +228,7 @@ def test_cross_origin_requests_change_nothing(admin: ConsoleClient, cloud: Runni
         assert admin.post("/console/buckets", origin=origin, name="forged").status == 400
     assert "forged" not in admin.get("/console/buckets").text
     with urlopen(
-        f"{admin.site}/console/login", timeout=60
+        f"{admin.origin}/console/login", timeout=60
     ) as response:  # Other sites may not load it as a script or image, or share its window.
         assert response.headers["Cross-Origin-Resource-Policy"] == "same-origin"
         assert response.headers["Cross-Origin-Opener-Policy"] == "same-origin"
@@ -243,13 +243,13 @@ def test_cross_origin_requests_change_nothing(admin: ConsoleClient, cloud: Runni
 
 def test_security_and_cache_headers(admin: ConsoleClient) -> None:
     """Foreign scripts and framing are forbidden, and only immutable assets are cached."""
-    with urlopen(f"{admin.site}/console/login", timeout=60) as response:
+    with urlopen(f"{admin.origin}/console/login", timeout=60) as response:
         policy = response.headers["Content-Security-Policy"]
         assert "default-src 'none'; script-src 'self'" in policy
         assert "frame-ancestors 'none'" in policy
         assert response.headers["Cache-Control"] == "no-store"
     [style] = admin.get("/console/login").values("//link[@rel='stylesheet']/@href")
-    with urlopen(admin.site + style, timeout=60) as response:
+    with urlopen(admin.origin + style, timeout=60) as response:
         assert "immutable" in response.headers["Cache-Control"]
     assert admin.get(f"{style}/../../../../main.py").status == 404
 
@@ -283,7 +283,7 @@ def test_login_link_works_once(cloud: RunningCloud) -> None:
     """The link needs confirmation, and a second use is rejected."""
     link = cloud.command("console").strip()
     first, second = ConsoleClient(cloud), ConsoleClient(cloud)
-    confirmation = first.get(link.removeprefix(first.site))
+    confirmation = first.get(link.removeprefix(first.origin))
     assert first.get("/console/keys").path == "/console/login"
     [ticket] = confirmation.values("//input[@name='ticket']/@value")
     assert first.post("/console/enter", ticket=ticket).path == "/console/overview"

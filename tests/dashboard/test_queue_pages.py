@@ -19,7 +19,7 @@ MARKUP = "<img src=x onerror=alert(1)>"
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
     harness = ConsoleHarness(tmp_path_factory.mktemp("queues"), objects=True)
     harness.run(harness.stop_workers())
     yield harness
@@ -27,29 +27,31 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
 
 
 @pytest.fixture(scope="module")
-def member(site: ConsoleHarness) -> ConsoleUser:
+def member(harness: ConsoleHarness) -> ConsoleUser:
     """A member whose other pages, and the telemetry poll, have not started the queue daemon."""
-    user = ConsoleUser(site, "demo", "demo")
+    user = ConsoleUser(harness, "demo", "demo")
     for path in ("overview", "limits"):
         assert user.get(f"/console/{path}").status == 200
-    poll(site)
-    assert site.queues.service is None
+    poll(harness)
+    assert harness.queues.service is None
     return user
 
 
-def poll(site: ConsoleHarness) -> None:
-    site.run(Pollsters(site.context.require(Telemetry)).poll())
+def poll(harness: ConsoleHarness) -> None:
+    harness.run(Pollsters(harness.context.require(Telemetry)).poll())
 
 
-def receive(site: ConsoleHarness, user: ConsoleUser, name: str, **options: Any) -> list[Any]:
-    context = api_context(site, user)
-    options |= {"QueueUrl": site.run(client.queue_url(context, name)), "AttributeNames": ["All"]}
-    return list(site.run(client.call_sqs(context, "ReceiveMessage", **options)).get("Messages", []))
+def receive(harness: ConsoleHarness, user: ConsoleUser, name: str, **options: Any) -> list[Any]:
+    context = api_context(harness, user)
+    options |= {"QueueUrl": harness.run(client.queue_url(context, name)), "AttributeNames": ["All"]}
+    return list(
+        harness.run(client.call_sqs(context, "ReceiveMessage", **options)).get("Messages", [])
+    )
 
 
 @pytest.mark.parametrize("kind", ["standard", "fifo"])
 def test_message_is_inspected_dead_lettered_and_redriven(
-    site: ConsoleHarness, member: ConsoleUser, kind: str
+    harness: ConsoleHarness, member: ConsoleUser, kind: str
 ) -> None:
     name, dead_letters = (client.with_type_suffix(n, kind) for n in ("jobs", "jobs-dead-letters"))
     fields = {"name": "jobs", "type": kind, "dead_letter_queue": "/new", "max_receives": "1"}
@@ -60,14 +62,14 @@ def test_message_is_inspected_dead_lettered_and_redriven(
     assert page.values(BODIES) == [f"{MARKUP}\nb"]
     assert "1 available, 0 in flight" in member.get(path).main
 
-    [message] = receive(site, member, name, VisibilityTimeout=0)
+    [message] = receive(harness, member, name, VisibilityTimeout=0)
     assert message["Attributes"]["ApproximateReceiveCount"] == "1"
-    assert receive(site, member, name) == []
+    assert receive(harness, member, name) == []
     assert ", 1 receive " in member.get(f"/console/queue/{dead_letters}").main
     member.post(f"/console/queue/{dead_letters}/redrive")
     assert "1 of 1" in member.until(f"/console/queue/{dead_letters}", "completed").main
 
-    receive(site, member, name)
+    receive(harness, member, name)
     page = member.get(path)
     assert (page.values(BODIES), "0 available, 1 in flight" in page.main) == (
         [f"{MARKUP}\nb"],
@@ -105,42 +107,42 @@ def test_settings_are_stored_or_rejected_with_a_reason(member: ConsoleUser) -> N
 
 
 def test_depth_is_recorded_until_the_queue_is_deleted(
-    site: ConsoleHarness, member: ConsoleUser
+    harness: ConsoleHarness, member: ConsoleUser
 ) -> None:
     path = member.post("/console/queues", name="measured").path
     for delay in ("", "", "900"):
         member.post(f"{path}/send", body="x", delay=delay)
-    poll(site)
+    poll(harness)
     latest = member.get(f"{path}/measurements").values("//table[@class='legend']//td[1]/text()")
     assert latest[1:] == ["2", "0", "1"]
     member.post("/console/queues/delete", queue="measured", sure="yes")
-    poll(site)
-    resources = site.call_api(member, "GET", "/metric/v1/resource/queue").body
+    poll(harness)
+    resources = harness.call_api(member, "GET", "/metric/v1/resource/queue").body
     ended = [row["original_resource_id"].split(":")[1] for row in resources if row["ended_at"]]
     assert ended == ["measured"]
 
 
 def test_reader_sees_no_forms_and_cannot_change_a_queue(
-    site: ConsoleHarness, member: ConsoleUser
+    harness: ConsoleHarness, member: ConsoleUser
 ) -> None:
     path = member.post("/console/queues", name="watched").path
-    admin = ConsoleUser(site)
-    [project] = site.call_api(admin, "GET", "/identity/v3/projects?name=demo").body["projects"]
+    admin = ConsoleUser(harness)
+    [project] = harness.call_api(admin, "GET", "/identity/v3/projects?name=demo").body["projects"]
     password = "a-long-password"
     admin.post(f"/console/project/{project['id']}", name="rita", role="reader", password=password)
-    reader = ConsoleUser(site, "rita", password)
+    reader = ConsoleUser(harness, "rita", password)
     for page in map(reader.get, ("/console/queues", "/console/topics", path, f"{path}/settings")):
         assert (page.status, page.values("//main//form//button")) == (200, [])
     assert "returned 403" in reader.post(f"{path}/send", body="x").main
     assert admin.get(path).status == 404
 
 
-def test_queue_policy_can_hide_the_messages(site: ConsoleHarness, member: ConsoleUser) -> None:
-    path, context = member.post("/console/queues", name="secret").path, api_context(site, member)
-    queue = site.run(client.get_queue(context, "secret"))
+def test_queue_policy_can_hide_the_messages(harness: ConsoleHarness, member: ConsoleUser) -> None:
+    path, context = member.post("/console/queues", name="secret").path, api_context(harness, member)
+    queue = harness.run(client.get_queue(context, "secret"))
     deny = {"Effect": "Deny", "Principal": "*", "Action": "sqs:ReceiveMessage"}
     attributes = {"Policy": json.dumps({"Statement": [deny | {"Resource": queue.arn}]})}
-    site.run(
+    harness.run(
         client.call_sqs(context, "SetQueueAttributes", QueueUrl=queue.url, Attributes=attributes)
     )
     page = member.post(f"{path}/send", body="confidential")
@@ -149,13 +151,13 @@ def test_queue_policy_can_hide_the_messages(site: ConsoleHarness, member: Consol
 
 
 def test_topics_are_listed_with_their_subscriptions(
-    site: ConsoleHarness, member: ConsoleUser
+    harness: ConsoleHarness, member: ConsoleUser
 ) -> None:
-    path, context = member.post("/console/queues", name="inbox").path, api_context(site, member)
-    created = site.run(client.call_sns(context, "CreateTopic", {"Name": "news"}))
+    path, context = member.post("/console/queues", name="inbox").path, api_context(harness, member)
+    created = harness.run(client.call_sns(context, "CreateTopic", {"Name": "news"}))
     subscription = {"TopicArn": created.text_at("TopicArn"), "Protocol": "sqs"}
-    subscription["Endpoint"] = site.run(client.get_queue(context, "inbox")).arn
-    site.run(client.call_sns(context, "Subscribe", subscription))
+    subscription["Endpoint"] = harness.run(client.get_queue(context, "inbox")).arn
+    harness.run(client.call_sns(context, "Subscribe", subscription))
     page = member.get("/console/topics")
     assert "sqs inbox confirmed" in page.main
     assert page.values("//tbody//a/@href") == [path]

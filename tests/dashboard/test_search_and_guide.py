@@ -25,16 +25,16 @@ NOTICES = "//main//*[@role='status']/p"
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
     harness = ConsoleHarness(tmp_path_factory.mktemp("search"), objects=True)
     yield harness
     harness.close()
 
 
 @pytest.fixture(scope="module")
-def admin(site: ConsoleHarness) -> ConsoleUser:
+def admin(harness: ConsoleHarness) -> ConsoleUser:
     """The administrator, whose project has resources of several types named "shop-…"."""
-    user = ConsoleUser(site)
+    user = ConsoleUser(harness)
     user.post("/console/buckets", name="shop-assets")
     for collection, wrapper, names in (
         ("network/v2.0/networks", "network", ["shop-net"]),
@@ -44,7 +44,7 @@ def admin(site: ConsoleHarness) -> ConsoleUser:
         ("identity/v3/projects", "project", ["Shop"]),
     ):
         for name in names:
-            reply = site.call_api(user, "POST", f"/{collection}", {wrapper: {"name": name}})
+            reply = harness.call_api(user, "POST", f"/{collection}", {wrapper: {"name": name}})
             assert reply.status == 201
     return user
 
@@ -53,9 +53,13 @@ def search_for(user: ConsoleUser, term: str, **query: str) -> LoadedPage:
     return user.get(f"/console/search?{urlencode({'q': term, **query})}")
 
 
-def test_search_covers_the_other_resource_types(site: ConsoleHarness, admin: ConsoleUser) -> None:
+def test_search_covers_the_other_resource_types(
+    harness: ConsoleHarness, admin: ConsoleUser
+) -> None:
     def create(path: str, wrapper: str, **attributes: Any) -> Any:
-        reply = site.call_api(admin, "POST", path, {wrapper: attributes} if wrapper else attributes)
+        reply = harness.call_api(
+            admin, "POST", path, {wrapper: attributes} if wrapper else attributes
+        )
         assert reply.status < 300, reply
         return reply.body[wrapper] if wrapper else reply.body
 
@@ -96,9 +100,9 @@ def test_results_are_grouped_and_lead_to_their_pages(admin: ConsoleUser) -> None
 
 
 @pytest.mark.usefixtures("admin")
-def test_member_finds_nothing_of_other_projects(site: ConsoleHarness) -> None:
+def test_member_finds_nothing_of_other_projects(harness: ConsoleHarness) -> None:
     """The member may not list users, which is no failure."""
-    page = search_for(ConsoleUser(site, "demo", "demo"), "shop")
+    page = search_for(ConsoleUser(harness, "demo", "demo"), "shop")
     assert (page.values(GROUPS), page.values(NOTICES)) == ([], [])
     assert "No results for “shop”" in page.main
 
@@ -128,14 +132,16 @@ def test_limits_are_reported(admin: ConsoleUser, monkeypatch: pytest.MonkeyPatch
 
 
 def test_failed_service_is_reported(
-    site: ConsoleHarness, admin: ConsoleUser, monkeypatch: pytest.MonkeyPatch
+    harness: ConsoleHarness, admin: ConsoleUser, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def without_network(request: Request) -> Response:
         if request.path.startswith("/network"):
             return Response(503, [], b'{"message": "Down for maintenance."}')
-        return await site.site.apis(request)
+        return await harness.console_context.apis(request)
 
-    monkeypatch.setattr(site, "console", Console(site.site._replace(apis=without_network)))
+    monkeypatch.setattr(
+        harness, "console", Console(harness.console_context._replace(apis=without_network))
+    )
     page = search_for(admin, "shop")
     assert page.values(GROUPS) == ["Buckets", "Users", "Projects"]
     assert "Routers could not be searched. The network service returned 503: Down for" in page.main

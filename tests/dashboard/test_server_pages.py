@@ -34,15 +34,15 @@ ALERT = "//p[@role='alert']/text()"
 class Project:
     """A project with an image, two flavors, a routed network and a host with fake guests."""
 
-    def __init__(self, site: ConsoleHarness) -> None:
-        self.site, self.admin = site, ConsoleUser(site)
+    def __init__(self, harness: ConsoleHarness) -> None:
+        self.harness, self.admin = harness, ConsoleUser(harness)
         self.external = self.create("network", name="world", **{"router:external": True})
         self.create("subnet", network_id=self.external, ip_version=4, cidr="192.0.2.0/24")
         self.bare = self.create("network", name="bare")
         way = f"new:{self.external}"
         self.admin.post("/console/networks", name="own", range="10.0.7.0/24", way=way)
         image = {"name": "linux", "disk_format": "raw", "container_format": "bare"}
-        image_id = site.call_api(self.admin, "POST", "/image/v2/images", image).body["id"]
+        image_id = harness.call_api(self.admin, "POST", "/image/v2/images", image).body["id"]
         self.admin.put(f"/console/image/{image_id}/file", bytes(512))
         for name, ram in (("tiny", "64"), ("large", "128")):
             self.admin.post("/console/flavors", name=name, vcpus="1", ram=ram, disk="1")
@@ -53,11 +53,11 @@ class Project:
 
     def get(self, path: str) -> Any:
         """Return the body of an API response."""
-        return self.site.call_api(self.admin, "GET", path).body
+        return self.harness.call_api(self.admin, "GET", path).body
 
     def create(self, kind: str, **attributes: Any) -> str:
         """Create a network resource, and return its ID."""
-        reply = self.site.call_api(self.admin, "POST", f"{NETWORK}/{kind}s", {kind: attributes})
+        reply = self.harness.call_api(self.admin, "POST", f"{NETWORK}/{kind}s", {kind: attributes})
         return str(reply.body[kind]["id"])
 
     def launch(self, **fields: str | list[str]) -> LoadedPage:
@@ -72,16 +72,16 @@ class Project:
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Project]:
     directory = tmp_path_factory.mktemp("servers")
-    site = ConsoleHarness(directory)
-    hypervisor = FakeHypervisor(site.env, Capacity(16, 4096, 100, "QEMU", 7, "host"))
-    api = LocalApi(site.context.require(ComputeService), "host")
+    harness = ConsoleHarness(directory)
+    hypervisor = FakeHypervisor(harness.env, Capacity(16, 4096, 100, "QEMU", 7, "host"))
+    api = LocalApi(harness.context.require(ComputeService), "host")
     agent = Agent("host", hypervisor, api, CommandLog(directory / "commands.json"))
-    site.run(agent.reconcile_once())
-    task = site.loop.create_task(agent.run_forever())
-    yield Project(site)
+    harness.run(agent.reconcile_once())
+    task = harness.loop.create_task(agent.run_forever())
+    yield Project(harness)
     task.cancel()
-    site.run(asyncio.wait([task]))
-    site.close()
+    harness.run(asyncio.wait([task]))
+    harness.close()
 
 
 def test_pasted_user_data_gets_unix_line_endings_and_a_file_keeps_its_own() -> None:
@@ -163,7 +163,7 @@ def test_automatic_evacuation_is_chosen_at_launch_and_changed_later(project: Pro
     assert "Enable automatic evacuation" in project.admin.post(f"{path}/disable-evacuation").main
     assert project.servers("guarded")[0]["metadata"] == {"HA_Enabled": "False"}
     assert "No other compute host" in project.admin.get(f"{path}/migration").main
-    assert len(project.site.calls) <= API_CALLS_MAX
+    assert len(project.harness.calls) <= API_CALLS_MAX
     assert project.admin.post(f"{path}/migration/abort", migration="9").values(ALERT)
 
 
@@ -175,13 +175,13 @@ def test_disruptive_server_actions_need_a_confirmation(project: Project) -> None
     assert "Image linux" in page.main
     for tab in ("", "/log", "/history", "/resize", "/rebuild", "/security-groups", "/floating-ip"):
         assert admin.get(path + tab).status == 200
-        assert len(project.site.calls) <= API_CALLS_MAX, tab
+        assert len(project.harness.calls) <= API_CALLS_MAX, tab
     [group_url] = page.values("//dd/a[text()='default']/@href")
     fields = {**project.fields, "group": group_url.rpartition("/")[2]}
     actions = ("stop", "reboot", "hard-reboot", "resize", "revert-resize", "rebuild")
     for action in (*actions, "security-groups/remove"):
         assert admin.post(f"{path}/{action}", **fields).values("//input[@name='sure']"), action
-        assert all(call.startswith("GET") for call in project.site.calls), action
+        assert all(call.startswith("GET") for call in project.harness.calls), action
     deletion = admin.post("/console/servers/delete", server=path.rpartition("/")[2])
     assert "will be kept" in deletion.main
     rejected = admin.post(f"{path}/resize", flavor=project.flavors["tiny"], sure="yes")
@@ -212,7 +212,7 @@ def test_key_import_rejects_a_private_or_ambiguous_key(project: Project) -> None
 
 
 def test_members_only_list_flavors(project: Project) -> None:
-    member = ConsoleUser(project.site, "demo", "demo")
+    member = ConsoleUser(project.harness, "demo", "demo")
     page = member.get("/console/flavors")
     assert "tiny 1 64 MB 1 GB Public large" in page.main
     assert page.values("//main//button[not(@data-copy)]") == []
@@ -239,7 +239,7 @@ def test_stack_update_confirms_every_rebuild(project: Project) -> None:
         },
     }
     owner = project.get(f"{NETWORK}/networks/{project.bare}")["network"]["project_id"]
-    created = project.site.call_api(admin, "POST", f"/orchestration/v1/{owner}/stacks", stack)
+    created = project.harness.call_api(admin, "POST", f"/orchestration/v1/{owner}/stacks", stack)
     path = f"/console/stack/{created.body['stack']['id']}"
     admin.until(path, "completed successfully")
     page = admin.post(f"{path}/update", **{"parameter.script": "two"})

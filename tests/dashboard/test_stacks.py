@@ -37,15 +37,15 @@ PASSWORD = {"secret.password": "open-sesame"}
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleHarness]:
     harness = ConsoleHarness(tmp_path_factory.mktemp("stacks"))
     yield harness
     harness.close()
 
 
 @pytest.fixture(scope="module")
-def user(site: ConsoleHarness) -> ConsoleUser:
-    return ConsoleUser(site, "demo", "demo")
+def user(harness: ConsoleHarness) -> ConsoleUser:
+    return ConsoleUser(harness, "demo", "demo")
 
 
 def submit(
@@ -71,19 +71,19 @@ def parameter_form(user: ConsoleUser, template: str) -> LoadedPage:
     return submit(user, user.get("/console/stacks/new"), files=[upload])
 
 
-def read_stack(site: ConsoleHarness, user: ConsoleUser, page: LoadedPage, part: str = "") -> Any:
+def read_stack(harness: ConsoleHarness, user: ConsoleUser, page: LoadedPage, part: str = "") -> Any:
     """Wait until the page's stack is complete, and return it or a part of it from the API."""
     stack_id = page.path.rpartition("/")[2]
     user.until(page.path, "completed successfully")
     project_id = page.values("//input[@name='shown_in']/@value")[0].partition(".")[2]
     path = f"/orchestration/v1/{project_id}/stacks/{stack_id}/{stack_id}{part}"
-    body = site.call_api(user, "GET", path).body
+    body = harness.call_api(user, "GET", path).body
     return body if part else body["stack"]
 
 
-def test_form_is_generated_from_the_template(site: ConsoleHarness, user: ConsoleUser) -> None:
+def test_form_is_generated_from_the_template(harness: ConsoleHarness, user: ConsoleUser) -> None:
     """Every type of field takes effect, and a rejected form keeps all values except secrets."""
-    created = site.call_api(user, "POST", "/network/v2.0/networks", {"network": {"name": "lan"}})
+    created = harness.call_api(user, "POST", "/network/v2.0/networks", {"network": {"name": "lan"}})
     form = parameter_form(user, TEMPLATE)
     assert form.values("//form//h2/text()") == ["Login", "Other parameters"]
     assert form.values("//select[@name='parameter.network']/option/text()") == ["None", "lan"]
@@ -107,9 +107,9 @@ def test_form_is_generated_from_the_template(site: ConsoleHarness, user: Console
     assert form.values("//*[@aria-invalid]/@name") == ["secret.password"]
     assert "Sesame" not in form.text
     page = submit(user, form, PASSWORD)
-    stack = read_stack(site, user, page)
+    stack = read_stack(harness, user, page)
     assert (stack["timeout_mins"], stack["disable_rollback"]) == (5, False)
-    assert read_stack(site, user, page, "/environment")["parameters"] == {
+    assert read_stack(harness, user, page, "/environment")["parameters"] == {
         "word": "<b>two</b>",
         "count": "2",
         'Is "on"': "false",
@@ -128,14 +128,14 @@ def test_form_is_generated_from_the_template(site: ConsoleHarness, user: Console
 
 
 def test_update_keeps_secrets_and_confirms_deletions(
-    site: ConsoleHarness, user: ConsoleUser
+    harness: ConsoleHarness, user: ConsoleUser
 ) -> None:
     page = submit(user, parameter_form(user, TEMPLATE), {"name": "updated", **PASSWORD})
-    before = read_stack(site, user, page)
+    before = read_stack(harness, user, page)
     form = user.get(f"{page.path}/update")
     preview = submit(user, form, {"parameter.word": "three"}, action=f"{page.path}/preview")
     assert "changed OS::Heat::TestResource Update value" in preview.main
-    after = read_stack(site, user, submit(user, preview))
+    after = read_stack(harness, user, submit(user, preview))
     assert after["parameters"] == before["parameters"] | {"word": "three"}
     assert after["outputs"][1] == before["outputs"][1]
 
@@ -149,8 +149,8 @@ def test_update_keeps_secrets_and_confirms_deletions(
     assert "different parameters" in form.main
     form = submit(user, form)
     assert "kept OS::Heat::None Remove from stack" in form.main
-    assert "count" in read_stack(site, user, page)["parameters"]
-    assert "amount" in read_stack(site, user, submit(user, form))["parameters"]
+    assert "count" in read_stack(harness, user, page)["parameters"]
+    assert "amount" in read_stack(harness, user, submit(user, form))["parameters"]
 
 
 def test_template_errors_keep_the_input(user: ConsoleUser) -> None:
@@ -164,7 +164,7 @@ def test_template_errors_keep_the_input(user: ConsoleUser) -> None:
 
 
 def test_nested_templates_are_uploaded_linked_and_deleted(
-    site: ConsoleHarness, user: ConsoleUser
+    harness: ConsoleHarness, user: ConsoleUser
 ) -> None:
     outer = """heat_template_version: 2018-08-31
 resources:
@@ -180,7 +180,7 @@ resources:
     assert "Select the file under" in form.main
     form = submit(user, form, files=[("files", "inner.yaml", inner)])
     page = submit(user, form, {"name": "nested"})
-    read_stack(site, user, page)
+    read_stack(harness, user, page)
     assert user.get(f"{page.path}/update").status == 200
     [link] = user.get(page.path).values("//td/a/@href")
     nested = user.get(link)
@@ -196,7 +196,7 @@ resources:
 
 
 def test_update_that_cannot_be_previewed_is_confirmed(
-    site: ConsoleHarness, user: ConsoleUser
+    harness: ConsoleHarness, user: ConsoleUser
 ) -> None:
     """The group's members depend on a new resource, so the preview omits the removed member."""
     template = """heat_template_version: 2018-08-31
@@ -206,7 +206,7 @@ resources:
     properties: {count: 2, resource_def: {type: OS::Heat::None, properties: {a: 1}}}
 """
     page = submit(user, parameter_form(user, template), {"name": "unforeseen"})
-    read_stack(site, user, page)
+    read_stack(harness, user, page)
     smaller = template.replace("count: 2", "count: 1").replace("a: 1", "a: {get_resource: new}")
     smaller += "  new: {type: OS::Heat::None}\n"
     form = submit(user, user.get(f"{page.path}/update"), {"template": smaller})
@@ -248,7 +248,7 @@ def test_size_of_the_form_is_limited(user: ConsoleUser) -> None:
     assert (form.status, "more than 250 parameters" in form.main) == (400, True)
 
 
-def test_cloudformation_template(site: ConsoleHarness, user: ConsoleUser) -> None:
+def test_cloudformation_template(harness: ConsoleHarness, user: ConsoleUser) -> None:
     vpc = {"Type": "AWS::EC2::VPC", "Properties": {"CidrBlock": {"Ref": "Cidr"}}}
     template = {
         "Parameters": {
@@ -261,7 +261,7 @@ def test_cloudformation_template(site: ConsoleHarness, user: ConsoleUser) -> Non
     assert form.values("//input[@type='password']/@name") == ["secret.Token"]
     assert "Cidr: A value is required" in submit(user, form, {"name": "cfn"}).main
     page = submit(user, form, {"name": "cfn", "parameter.Cidr": "10.2.0.0/16"})
-    assert read_stack(site, user, page)["parameters"]["Cidr"] == "10.2.0.0/16"
+    assert read_stack(harness, user, page)["parameters"]["Cidr"] == "10.2.0.0/16"
     assert user.get(user.get(page.path).values("//td/a/@href")[0]).status == 200
 
 
@@ -274,15 +274,17 @@ def test_every_example_is_valid(user: ConsoleUser) -> None:
         assert form.values("//input[@id='name']")
 
 
-def test_reader_sees_a_stack_without_its_controls(site: ConsoleHarness, user: ConsoleUser) -> None:
+def test_reader_sees_a_stack_without_its_controls(
+    harness: ConsoleHarness, user: ConsoleUser
+) -> None:
     page = submit(user, parameter_form(user, TEMPLATE), {"name": "shared", **PASSWORD})
-    project_id = read_stack(site, user, page)["stack_user_project_id"]
-    admin, account = ConsoleUser(site), {"name": "auditor", "password": "a long password"}
-    created = site.call_api(admin, "POST", "/identity/v3/users", {"user": account}).body["user"]
-    [role] = site.call_api(admin, "GET", "/identity/v3/roles?name=reader").body["roles"]
+    project_id = read_stack(harness, user, page)["stack_user_project_id"]
+    admin, account = ConsoleUser(harness), {"name": "auditor", "password": "a long password"}
+    created = harness.call_api(admin, "POST", "/identity/v3/users", {"user": account}).body["user"]
+    [role] = harness.call_api(admin, "GET", "/identity/v3/roles?name=reader").body["roles"]
     grant = f"/identity/v3/projects/{project_id}/users/{created['id']}/roles/{role['id']}"
-    site.call_api(admin, "PUT", grant)
-    reader = ConsoleUser(site, *account.values())
+    harness.call_api(admin, "PUT", grant)
+    reader = ConsoleUser(harness, *account.values())
     for path in ("/console/stacks", page.path, f"{page.path}/events", f"{page.path}/template"):
         tab = reader.get(path)
         assert (tab.status, tab.values("//main//form")) == (200, [])

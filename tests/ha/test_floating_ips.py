@@ -25,7 +25,7 @@ NETWORK = "/network/v2.0"
 CLIENT = "203.0.113.1"
 
 
-class Site:
+class Harness:
     """Three machines that bridge a public network, and a guest with a floating IP on the third."""
 
     def __init__(self, lab: HaLab, guests: network_lab.Lab) -> None:
@@ -108,59 +108,59 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path, postgres: PostgresServer) -> Iterator[Site]:
+def harness(tmp_path: Path, postgres: PostgresServer) -> Iterator[Harness]:
     settings = {"network.bridges": {"outside": "br-ex"}}
     with (
         network_lab.laboratory(tmp_path) as guests,
         HaLab(tmp_path, database=postgres.new_database(), settings=settings) as lab,
     ):
-        yield Site(lab, guests)
+        yield Harness(lab, guests)
 
 
 def test_a_floating_ip_survives_the_faults_of_its_routers_node(
-    site: Site, postgres: PostgresServer
+    harness: Harness, postgres: PostgresServer
 ) -> None:
-    first, second, third = site.lab.nodes
-    assert site.has_router(first)
+    first, second, third = harness.lab.nodes
+    assert harness.has_router(first)
     unbridged = {"provider:network_type": "flat", "provider:physical_network": "second"}
-    site.create("network", **unbridged, **{"router:external": True})
+    harness.create("network", **unbridged, **{"router:external": True})
     report = first.cloud.command("doctor", check=False)
     assert "node n1 has no bridge to the physical network 'second'" in report
     assert "'outside'" not in report
 
     # An outage that is longer than the heartbeat timeout neither stops nor moves the router.
     with postgres.stopped():
-        assert site.is_reachable(count=40)
+        assert harness.is_reachable(count=40)
         # An outdated claim of another host mutes the router only until its own next claim.
-        site.send_claim()
-        until(lambda: not site.is_reachable(), "the effect of the claim")
-    until(site.is_reachable, "the next claim of the router's host")
-    assert site.is_reachable(count=40)
-    assert [site.has_router(machine) for machine in site.lab.nodes] == [True, False, False]
+        harness.send_claim()
+        until(lambda: not harness.is_reachable(), "the effect of the claim")
+    until(harness.is_reachable, "the next claim of the router's host")
+    assert harness.is_reachable(count=40)
+    assert [harness.has_router(machine) for machine in harness.lab.nodes] == [True, False, False]
 
     # The kernel of this node still runs the router, and still reaches the public network.
     first.cut_off()
     first.freeze()
     start_s = time.monotonic()
-    until(site.is_reachable, "the failover from a frozen node")
+    until(harness.is_reachable, "the failover from a frozen node")
     print(f"cut off and frozen: {time.monotonic() - start_s:.1f} s")
-    assert site.has_router(first)
-    until(lambda: site.is_reachable(count=6), "a stable connection")
-    frame_count = site.frames_from(first)
-    assert all(site.is_reachable() for _ in range(20))
-    assert site.frames_from(first) == frame_count
+    assert harness.has_router(first)
+    until(lambda: harness.is_reachable(count=6), "a stable connection")
+    frame_count = harness.frames_from(first)
+    assert all(harness.is_reachable() for _ in range(20))
+    assert harness.frames_from(first) == frame_count
 
     first.reconnect()
     first.thaw()
-    assert site.is_reachable(count=10)
-    until(lambda: not site.has_router(first), "the removal of the stale router")
+    assert harness.is_reachable(count=10)
+    until(lambda: not harness.has_router(first), "the removal of the stale router")
 
-    assert site.has_router(second)
+    assert harness.has_router(second)
     second.power_off()
     start_s = time.monotonic()
-    until(lambda: site.guest.pings(CLIENT), "the guest's outbound traffic")
-    until(site.is_reachable, "the failover from a dead node")
+    until(lambda: harness.guest.pings(CLIENT), "the guest's outbound traffic")
+    until(harness.is_reachable, "the failover from a dead node")
     print(f"powered off: {time.monotonic() - start_s:.1f} s")
-    assert site.has_router(first)
-    assert not site.has_router(third)
-    assert site.guest.dhcp()
+    assert harness.has_router(first)
+    assert not harness.has_router(third)
+    assert harness.guest.dhcp()

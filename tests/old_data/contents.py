@@ -72,7 +72,7 @@ class Api:
             assert "error" not in row["status"], row
             time.sleep(0.2)
 
-    def named(self, path: str, kind: str, name: str) -> str:
+    def id_of(self, path: str, kind: str, name: str) -> str:
         """Return the ID of the resource with this name."""
         return next(
             resource["id"] for resource in self.call("GET", path)[kind] if resource["name"] == name

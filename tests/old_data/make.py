@@ -51,8 +51,8 @@ def populate_control_plane(admin: contents.Api) -> None:
     """Create a user, an image, a volume with a snapshot, and a network."""
     user = {"name": contents.USER, "password": contents.PASSWORD}
     user_id = admin.call("POST", "/identity/v3/users", {"user": user})["user"]["id"]
-    project = admin.named("/identity/v3/projects", "projects", contents.PROJECT)
-    role = admin.named("/identity/v3/roles", "roles", "member")
+    project = admin.id_of("/identity/v3/projects", "projects", contents.PROJECT)
+    role = admin.id_of("/identity/v3/roles", "roles", "member")
     admin.call("PUT", f"/identity/v3/projects/{project}/users/{user_id}/roles/{role}")
     image_fields = {"name": contents.IMAGE, "disk_format": "raw", "container_format": "bare"}
     image = admin.call("POST", "/image/v2/images", image_fields)["id"]

@@ -26,7 +26,7 @@ SLACK_S = 4.0  # For a busy test machine.
 STANDBY_WAITS = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 
 
-class Site:
+class Harness:
     """Two processes' handles to one database. Only `relayed` goes through the relay."""
 
     def __init__(self, url: str, relay: Relay) -> None:
@@ -55,10 +55,10 @@ def server() -> Iterator[PostgresServer]:
 
 
 @pytest.fixture
-def site(server: PostgresServer) -> Iterator[Site]:
+def harness(server: PostgresServer) -> Iterator[Harness]:
     url = server.new_database()
     with Relay(url) as relay:
-        yield Site(url, relay)
+        yield Harness(url, relay)
 
 
 async def read(database: Database, sql: str = "SELECT count(*) FROM numbers") -> object:
@@ -113,122 +113,130 @@ async def without_standby(database: Database) -> AsyncIterator[None]:
         await require("")
 
 
-def test_first_transactions_after_a_failover_succeed(site: Site) -> None:
+def test_first_transactions_after_a_failover_succeed(harness: Harness) -> None:
     async def scenario() -> None:
-        site.relay.drop()
+        harness.relay.drop()
         with within(1):
             await assert_all_unavailable(
-                *(call(site.relayed) for call in (read, write) for _ in range(QUEUED))
+                *(call(harness.relayed) for call in (read, write) for _ in range(QUEUED))
             )
-        site.relay.heal()
-        await write(site.relayed)
-        assert await asyncio.gather(*(read(site.relayed) for _ in range(20))) == [1] * 20
+        harness.relay.heal()
+        await write(harness.relayed)
+        assert await asyncio.gather(*(read(harness.relayed) for _ in range(20))) == [1] * 20
 
-    site.run(scenario)
+    harness.run(scenario)
 
 
-def test_queued_transactions_fail_together_if_the_server_is_silent(site: Site) -> None:
+def test_queued_transactions_fail_together_if_the_server_is_silent(harness: Harness) -> None:
     async def scenario() -> None:
-        site.relay.stall()
+        harness.relay.stall()
         with within(postgresql.SUSPECT_S + postgresql.RESPONSE_S + 1):
             await assert_all_unavailable(
-                *(call(site.relayed) for call in (read, write) for _ in range(QUEUED))
+                *(call(harness.relayed) for call in (read, write) for _ in range(QUEUED))
             )
         with within(1):
-            await assert_all_unavailable(read(site.relayed), write(site.relayed))
-        site.relay.heal()
+            await assert_all_unavailable(read(harness.relayed), write(harness.relayed))
+        harness.relay.heal()
         with within(postgresql.RESPONSE_S):
-            await until(lambda: read(site.relayed, "SELECT 1"))
+            await until(lambda: read(harness.relayed, "SELECT 1"))
         # No silent connection remains in the pool.
-        assert await asyncio.gather(*(read(site.relayed) for _ in range(20))) == [0] * 20
+        assert await asyncio.gather(*(read(harness.relayed) for _ in range(20))) == [0] * 20
 
-    site.run(scenario)
+    harness.run(scenario)
 
 
-def test_slow_statement_and_client_errors_are_not_outages(site: Site) -> None:
+def test_slow_statement_and_client_errors_are_not_outages(harness: Harness) -> None:
     async def refuse() -> None:
-        async with site.relayed.read() as db:
+        async with harness.relayed.read() as db:
             await db.execute(sa.text("SELECT pg_sleep(0.1)"))
             raise NotFound("Missing")
 
     async def scenario() -> None:
-        await read(site.relayed, f"SELECT pg_sleep({postgresql.SUSPECT_S + 2})")
+        await read(harness.relayed, f"SELECT pg_sleep({postgresql.SUSPECT_S + 2})")
         results = await asyncio.gather(*(refuse() for _ in range(30)), return_exceptions=True)
         assert {type(result) for result in results} == {NotFound}
 
-    site.run(scenario)
+    harness.run(scenario)
 
 
 @pytest.mark.parametrize("moment", ["between statements", "inside a statement"])
-def test_frozen_lock_holder_is_evicted(site: Site, moment: str) -> None:
+def test_frozen_lock_holder_is_evicted(harness: Harness, moment: str) -> None:
     """Inside a statement, no timeout of the server applies: it waits for the next message."""
     has_lock = asyncio.Event()
 
     async def hold_lock() -> None:
-        async with site.relayed.write() as db:
+        async with harness.relayed.write() as db:
             await db.execute(sa.text("INSERT INTO numbers VALUES (7)"))
             has_lock.set()
             if moment == "between statements":
-                site.relay.stall()
+                harness.relay.stall()
             else:
-                site.relay.stall_after(b"frozen")
+                harness.relay.stall_after(b"frozen")
             await db.execute(sa.text("SELECT 'frozen'"))
 
     async def scenario() -> None:
         holder = asyncio.create_task(hold_lock())
         await has_lock.wait()
         with within(postgresql.STALLED_HOLDER_S + 1):
-            await write(site.direct)
-        site.relay.drop()
+            await write(harness.direct)
+        harness.relay.drop()
         await assert_all_unavailable(holder)
-        assert await read(site.direct, "SELECT sum(number) FROM numbers") == 1
+        assert await read(harness.direct, "SELECT sum(number) FROM numbers") == 1
 
-    site.run(scenario)
+    harness.run(scenario)
 
 
-def test_commit_whose_wait_for_a_standby_is_cancelled_is_not_acknowledged(site: Site) -> None:
+def test_commit_whose_wait_for_a_standby_is_cancelled_is_not_acknowledged(harness: Harness) -> None:
     async def scenario() -> None:
-        async with without_standby(site.direct):
-            writer = asyncio.create_task(write(site.relayed))
+        async with without_standby(harness.direct):
+            writer = asyncio.create_task(write(harness.relayed))
             cancel = f"SELECT pg_cancel_backend(pid) FROM ({STANDBY_WAITS}) AS waiting"
-            await until(lambda: read(site.direct, cancel))
+            await until(lambda: read(harness.direct, cancel))
             await assert_all_unavailable(writer)
-            assert await read(site.direct) == 1, "PostgreSQL itself has committed"
+            assert await read(harness.direct) == 1, "PostgreSQL itself has committed"
 
-    site.run(scenario)
+    harness.run(scenario)
 
 
 @pytest.mark.parametrize("end", ["cancellation", "timeout"])
-def test_abandoned_commit_stays_invisible_until_a_standby_has_it(site: Site, end: str) -> None:
+def test_abandoned_commit_stays_invisible_until_a_standby_has_it(
+    harness: Harness, end: str
+) -> None:
     async def scenario() -> None:
-        async with without_standby(site.direct):
-            writer = asyncio.create_task(write(site.relayed))
-            await until(lambda: read(site.direct, STANDBY_WAITS))
+        async with without_standby(harness.direct):
+            writer = asyncio.create_task(write(harness.relayed))
+            await until(lambda: read(harness.direct, STANDBY_WAITS))
             if end == "cancellation":
                 writer.cancel()
             with within(postgresql.COMMIT_S + 1):
                 await assert_all_unavailable(
                     *([writer] if end == "timeout" else []),
-                    *(write(one) for one in (site.direct, site.relayed) for _ in range(QUEUED)),
+                    *(
+                        write(one)
+                        for one in (harness.direct, harness.relayed)
+                        for _ in range(QUEUED)
+                    ),
                 )
-            assert await read(site.relayed) == 0
-        await until(lambda: read(site.relayed))
+            assert await read(harness.relayed) == 0
+        await until(lambda: read(harness.relayed))
 
-    site.run(scenario)
+    harness.run(scenario)
 
 
-def test_new_process_allows_for_an_outage_that_it_did_not_see(site: Site) -> None:
+def test_new_process_allows_for_an_outage_that_it_did_not_see(harness: Harness) -> None:
     """One host has reported since the failover, one has not yet, and one died long before."""
 
     async def scenario() -> None:
         env = RealEnv()
-        now_us = site.direct.now_us(0)
+        now_us = harness.direct.now_us(0)
         reported, pending, dead = now_us, now_us - 30_000_000, now_us - 300_000_000
-        await write(site.direct, f"INSERT INTO numbers VALUES ({reported}), ({pending}), ({dead})")
+        await write(
+            harness.direct, f"INSERT INTO numbers VALUES ({reported}), ({pending}), ({dead})"
+        )
         column = sa.table("numbers", sa.column("number", sa.BigInteger)).c.number
-        await record_downtime(site.relayed, env, [column])
-        age_us = site.relayed.outages.heartbeat_age_us
-        now_us = site.relayed.now_us(0)
+        await record_downtime(harness.relayed, env, [column])
+        age_us = harness.relayed.outages.heartbeat_age_us
+        now_us = harness.relayed.now_us(0)
         assert age_us(pending, now_us) < HEARTBEAT_TIMEOUT_US < age_us(dead, now_us)
 
-    site.run(scenario)
+    harness.run(scenario)

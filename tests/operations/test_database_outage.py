@@ -41,7 +41,7 @@ ERROR_MARKS = {
 }
 
 
-class Site:
+class Harness:
     """A cloud behind a relay, with an administrator's token."""
 
     def __init__(self, cloud: RunningCloud, relay: Relay) -> None:
@@ -116,57 +116,61 @@ def error_of(call: Callable[[], object]) -> tuple[str, bool] | None:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory, postgres: PostgresServer) -> Iterator[Site]:
+def harness(
+    tmp_path_factory: pytest.TempPathFactory, postgres: PostgresServer
+) -> Iterator[Harness]:
     data: Path = tmp_path_factory.mktemp("outage") / "data"
     cloud = RunningCloud(data)
     with Relay(postgres.new_database()) as relay:
         try:
             cloud.up("--devices", "1", "--database", relay.url)
-            yield Site(cloud, relay)
+            yield Harness(cloud, relay)
         finally:
             cloud.end()
 
 
 @pytest.mark.parametrize("fault", [Relay.drop, Relay.stall])
-def test_apis_return_503_while_s3_keeps_working(site: Site, fault: Callable[[Relay], None]) -> None:
+def test_apis_return_503_while_s3_keeps_working(
+    harness: Harness, fault: Callable[[Relay], None]
+) -> None:
     """The key is new to the proxy, as it is after a client has moved to another node."""
-    path, key = site.create_key()
-    store, bucket = site.aws("s3", key), fault.__name__
-    stranger = site.aws("s3", {"access": "unknown", "secret": "unknown"})
-    site.aws("s3").create_bucket(Bucket=bucket)
+    path, key = harness.create_key()
+    store, bucket = harness.aws("s3", key), fault.__name__
+    stranger = harness.aws("s3", {"access": "unknown", "secret": "unknown"})
+    harness.aws("s3").create_bucket(Bucket=bucket)
     time.sleep(SCAN_INTERVAL_S + 2)  # The API process preloads the key, which nothing reveals.
 
-    fault(site.relay)
+    fault(harness.relay)
     end_s = time.monotonic() + FAILOVER_S
     while time.monotonic() < end_s:
-        site.assert_unavailable()
+        harness.assert_unavailable()
         store.put_object(Bucket=bucket, Key="during", Body=b"during")
         assert store.get_object(Bucket=bucket, Key="during")["Body"].read() == b"during"
         assert error_of(stranger.list_buckets) == ("ServiceUnavailable", True)
         time.sleep(max(0, min(8, end_s - time.monotonic())))
-    site.relay.heal()
+    harness.relay.heal()
 
     if fault is Relay.stall:  # The last attempt to connect must time out first.
         time.sleep(postgresql.RESPONSE_S + 1)
-    site.api.call("DELETE", path)
-    assert {path: site.get(path).status_code for path in ERROR_MARKS} == dict.fromkeys(
+    harness.api.call("DELETE", path)
+    assert {path: harness.get(path).status_code for path in ERROR_MARKS} == dict.fromkeys(
         ERROR_MARKS, 200
     )
     until(lambda: error_of(store.list_buckets) == ("InvalidAccessKeyId", False), "the revocation")
-    assert not any(row["restarts"] for row in site.cloud.processes())
+    assert not any(row["restarts"] for row in harness.cloud.processes())
 
 
-def test_api_process_starts_although_the_database_fails_midway(site: Site) -> None:
+def test_api_process_starts_although_the_database_fails_midway(harness: Harness) -> None:
     """The services are half open when the connection stalls, and then the server is away."""
-    site.cloud.down()
-    site.relay.stall_after(b"identity_revocation")
+    harness.cloud.down()
+    harness.relay.stall_after(b"identity_revocation")
     with ThreadPoolExecutor(1) as pool:
-        starting = pool.submit(site.cloud.up)
-        until(lambda: site.relay.has_stalled, "the first query of the identity service")
-        site.relay.drop()
+        starting = pool.submit(harness.cloud.up)
+        until(lambda: harness.relay.has_stalled, "the first query of the identity service")
+        harness.relay.drop()
         assert "apid is waiting for the database" in starting.result()
-    site.assert_unavailable()
-    site.relay.heal()
-    until(lambda: all(row["ready"] for row in site.cloud.processes()), "the start of the APIs")
-    assert site.get("/compute/v2.1/servers").ok
-    assert not any(row["restarts"] for row in site.cloud.processes())
+    harness.assert_unavailable()
+    harness.relay.heal()
+    until(lambda: all(row["ready"] for row in harness.cloud.processes()), "the start of the APIs")
+    assert harness.get("/compute/v2.1/servers").ok
+    assert not any(row["restarts"] for row in harness.cloud.processes())

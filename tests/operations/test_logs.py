@@ -128,7 +128,7 @@ class Planter:
     def __init__(self, cloud: RunningCloud, secrets: PlantedSecrets) -> None:
         self.cloud, self.secrets = cloud, secrets
         self.api = VictimCloud(cloud)
-        self.site = "http://" + urlsplit(cloud.env["OS_AUTH_URL"]).netloc
+        self.origin = "http://" + urlsplit(cloud.env["OS_AUTH_URL"]).netloc
         secrets.add("password of a user", PASSWORD)
         secrets.add("token of the administrator", self.api.admin)
         for name, token in self.api.callers.items():
@@ -137,14 +137,18 @@ class Planter:
 
     def send(self, method: str, service: str, path: str, body: Any, status: int) -> Any:
         """Send a request as the tenant, and then broken and unauthorized variants of it."""
-        api, path, body = self.api, self.api.filled(path), self.api.filled(body)
+        api, path, body = (
+            self.api,
+            self.api.fill_placeholders(path),
+            self.api.fill_placeholders(body),
+        )
         reply = api.call(api.victim, method, service, path, body)
         assert reply.status == status, (path, reply.status, reply.body)
         api.call(self.secrets["invalid token"], method, service, path, body)
         api.call(api.victim, method, service, path, {"unknown": body})
         api.call(api.victim, method, service, path, [body])
         headers = {"X-Auth-Token": api.victim, "Content-Type": "application/json"}
-        url, truncated = f"{self.site}/{service}{path}", json.dumps(body)[:-1]
+        url, truncated = f"{self.origin}/{service}{path}", json.dumps(body)[:-1]
         requests.request(method, url, data=truncated, headers=headers, timeout=60)
         return reply.body
 
@@ -172,7 +176,7 @@ class Planter:
         for path in ("identity/v3/OS-OAUTH2/token", "prometheus/api/v1/query"):
             auth = credential_id, secrets[f"basic authentication for {path}"]
             requests.post(
-                f"{self.site}/{path}", {"grant_type": "client_credentials"}, auth=auth, timeout=60
+                f"{self.origin}/{path}", {"grant_type": "client_credentials"}, auth=auth, timeout=60
             )
         created = self.send(
             "POST", "identity", f"{user}/credentials/OS-EC2", {"tenant_id": "<project>"}, 201
@@ -186,7 +190,7 @@ class Planter:
             f"v2.0/tokens/{self.api.admin}",
             f"v3/auth/tokens/{secrets['token in a path']}",
         ):
-            requests.delete(f"{self.site}/identity/{path}", timeout=60)
+            requests.delete(f"{self.origin}/identity/{path}", timeout=60)
 
     def compute(self) -> None:
         secrets, server = self.secrets, "/v2.1/servers/<server>"
@@ -205,7 +209,11 @@ class Planter:
         for action in ("changePassword", "rescue"):
             body = {action: {"adminPass": secrets[f"password of {action}"]}}
             self.api.call(
-                self.api.victim, "POST", "compute", self.api.filled(f"{server}/action"), body
+                self.api.victim,
+                "POST",
+                "compute",
+                self.api.fill_placeholders(f"{server}/action"),
+                body,
             )
 
     def storage_services(self) -> None:
@@ -239,7 +247,7 @@ class Planter:
         ]
         body = {"name": "planted", "type": "event", "event_rule": {}, "alarm_actions": urls}
         alarm = self.send("POST", "alarming", "/v2/alarms", body, 201)
-        url = f"{self.site}/alarming/v2/alarms/{alarm['alarm_id']}/state"
+        url = f"{self.origin}/alarming/v2/alarms/{alarm['alarm_id']}/state"
         assert requests.put(
             url, json="alarm", headers={"X-Auth-Token": self.api.victim}, timeout=60
         ).ok
@@ -344,14 +352,14 @@ class Planter:
         secrets.add("temp URL signature", signature)
 
     def console(self) -> None:
-        origin = {"Origin": self.site}
+        origin = {"Origin": self.origin}
         form = {"name": "admin", "password": self.secrets["console password"]}
-        requests.post(f"{self.site}/console/login", form, headers=origin, timeout=60)
+        requests.post(f"{self.origin}/console/login", form, headers=origin, timeout=60)
         link = next(word for word in self.cloud.command("console").split() if "ticket=" in word)
         ticket = self.secrets.add("console ticket", parse_qs(urlsplit(link).query)["ticket"][0])
         browser = requests.Session()
         browser.get(link)
-        browser.post(f"{self.site}/console/enter", {"ticket": ticket}, headers=origin)
+        browser.post(f"{self.origin}/console/enter", {"ticket": ticket}, headers=origin)
         assert len(browser.cookies) == 2  # The token and the renewal key.
         for name, cookie in browser.cookies.items():
             self.secrets.add(f"console cookie {name}", cookie)

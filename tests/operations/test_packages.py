@@ -134,13 +134,13 @@ def test_package_has_no_trace_of_the_build_machine(package: Path, tmp_path: Path
     tool_install.run("dpkg-deb", "--raw-extract", package, tmp_path / "tree")
     search = subprocess.run(["grep", "-rlF", f"{packages.SOURCE}/", tmp_path / "tree"], check=False)
     assert search.returncode == 1
-    (site,) = tmp_path.glob("tree/usr/lib/ringstack/lib/*/site-packages")
-    assert [*site.rglob("direct_url.json"), *tmp_path.rglob("pip.conf")] == []
-    assert list(site.glob("cli/__pycache__/main.*.pyc"))
+    (harness,) = tmp_path.glob("tree/usr/lib/ringstack/lib/*/site-packages")
+    assert [*harness.rglob("direct_url.json"), *tmp_path.rglob("pip.conf")] == []
+    assert list(harness.glob("cli/__pycache__/main.*.pyc"))
     shipped = [path.parent.name for path in packages.SOURCE.glob("*/__init__.py")]
     sources = (path for name in shipped for path in (packages.SOURCE / name).rglob("*.*"))
     names = (path.relative_to(packages.SOURCE) for path in sources)
-    missing = [name for name in names if not (site / name).exists()]
+    missing = [name for name in names if not (harness / name).exists()]
     assert [name for name in missing if name.suffix not in {".md", ".pyc"}] == []
 
 

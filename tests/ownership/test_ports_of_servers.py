@@ -21,7 +21,7 @@ NETWORKING = "/network/v2.0"
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[ComputeHarness]:
+def harness(tmp_path: Path) -> Iterator[ComputeHarness]:
     """Yield a compute harness with the real network service and in-memory hosts."""
     harness = ComputeHarness(tmp_path)
     yield harness
@@ -33,43 +33,43 @@ def addresses(server: dict[str, Any]) -> list[str]:
     return [entry["addr"] for entries in server["addresses"].values() for entry in entries]
 
 
-def test_deleting_port_removes_server_interface(site: ComputeHarness) -> None:
+def test_deleting_port_removes_server_interface(harness: ComputeHarness) -> None:
     """Another server can reuse the address, and the first can still be unshelved."""
-    first = site.boot()
+    first = harness.boot()
     (address,) = addresses(first)
-    (port_id,) = site.networks.ports
-    assert site.call("DELETE", f"/ports/{port_id}", prefix=NETWORKING).status == 204
-    site.run_until_idle()
-    assert addresses(site.show(first["id"])) == []
-    second = site.boot(networks=[{"port": site.networks.add(address=address).id}])
+    (port_id,) = harness.networks.ports
+    assert harness.call("DELETE", f"/ports/{port_id}", prefix=NETWORKING).status == 204
+    harness.run_until_idle()
+    assert addresses(harness.show(first["id"])) == []
+    second = harness.boot(networks=[{"port": harness.networks.add(address=address).id}])
     assert addresses(second) == [address]
-    assert site.act(first["id"], "shelve").status == 202
-    assert site.act(first["id"], "unshelve").status == 202
-    assert site.status(first["id"]) == "ACTIVE"
+    assert harness.act(first["id"], "shelve").status == 202
+    assert harness.act(first["id"], "unshelve").status == 202
+    assert harness.status(first["id"]) == "ACTIVE"
 
 
-def test_port_belongs_to_only_one_server(site: ComputeHarness) -> None:
+def test_port_belongs_to_only_one_server(harness: ComputeHarness) -> None:
     """A second server is rejected immediately, and the first keeps the port."""
-    port = site.networks.add()
+    port = harness.networks.add()
     networks = [{"port": port.id}]
-    first = site.begin(networks=networks)
-    server = {"name": "two", "flavorRef": "1", "imageRef": site.show(first)["image"]["id"]}
-    rejected = site.call("POST", "/servers", {"server": {**server, "networks": networks}})
+    first = harness.begin(networks=networks)
+    server = {"name": "two", "flavorRef": "1", "imageRef": harness.show(first)["image"]["id"]}
+    rejected = harness.call("POST", "/servers", {"server": {**server, "networks": networks}})
     assert rejected.status == 409, rejected
-    site.run_until_idle()
-    assert site.status(first) == "ACTIVE"
-    assert site.networks.ports[port.id].device_id == first
+    harness.run_until_idle()
+    assert harness.status(first) == "ACTIVE"
+    assert harness.networks.ports[port.id].device_id == first
 
 
 def test_address_is_not_reused_while_guest_may_still_run(
-    site: ComputeHarness,
+    harness: ComputeHarness,
 ) -> None:
     """The server is deleted while its host is unreachable.
 
     The address becomes free once the host reports the new state.
     """
-    first = site.boot()
-    host, networks = first["OS-EXT-SRV-ATTR:host"], site.networks
+    first = harness.boot()
+    host, networks = first["OS-EXT-SRV-ATTR:host"], harness.networks
 
     async def report(db: Connection) -> None:
         """Fetch the host's desired state and report it as applied."""
@@ -77,37 +77,37 @@ def test_address_is_not_reused_while_guest_may_still_run(
         networks.service.sent_versions.record(snapshot.state, snapshot.number)
         await record(db, networks.service, host, HostReport(snapshot.state.version))
 
-    networks.do(report)
-    site.apis[host].down = True
-    site.env.advance(60)
-    assert site.call("DELETE", f"/servers/{first['id']}").status == 204
+    networks.transact(report)
+    harness.apis[host].down = True
+    harness.env.advance(60)
+    assert harness.call("DELETE", f"/servers/{first['id']}").status == 204
 
-    with site.fast_forward(first["id"]):
-        site.run_until_idle()
-    assert site.status(first["id"]) == "gone"
+    with harness.fast_forward(first["id"]):
+        harness.run_until_idle()
+    assert harness.status(first["id"]) == "gone"
     ((_, address),) = networks.add().addresses
     assert [address] != addresses(first)
-    networks.do(report)
+    networks.transact(report)
     ((_, address),) = networks.add().addresses
     assert [address] == addresses(first)
 
 
 @pytest.mark.parametrize("cut_off", [True, False])
 def test_user_port_address_stays_reserved_while_guest_may_run(
-    site: ComputeHarness, *, cut_off: bool
+    harness: ComputeHarness, *, cut_off: bool
 ) -> None:
     """The server is deleted and then its port, as Terraform and Heat do.
 
     The address is free immediately if the host has reported that the guest is gone.
     """
-    networks, port = site.networks, site.networks.add()
-    first = site.boot(networks=[{"port": port.id}])
+    networks, port = harness.networks, harness.networks.add()
+    first = harness.boot(networks=[{"port": port.id}])
     host = first["OS-EXT-SRV-ATTR:host"]
-    networks.do(lambda db: record(db, networks.service, host, HostReport("")))
-    site.apis[host].down = cut_off
-    assert site.call("DELETE", f"/servers/{first['id']}").status == 204
-    with site.fast_forward(first["id"]) if cut_off else nullcontext():
-        site.run_until_idle()
-    assert site.status(first["id"]) == "gone"
-    assert site.call("DELETE", f"/ports/{port.id}", prefix=NETWORKING).status == 204
+    networks.transact(lambda db: record(db, networks.service, host, HostReport("")))
+    harness.apis[host].down = cut_off
+    assert harness.call("DELETE", f"/servers/{first['id']}").status == 204
+    with harness.fast_forward(first["id"]) if cut_off else nullcontext():
+        harness.run_until_idle()
+    assert harness.status(first["id"]) == "gone"
+    assert harness.call("DELETE", f"/ports/{port.id}", prefix=NETWORKING).status == 204
     assert (networks.add().addresses != port.addresses) == cut_off

@@ -44,7 +44,7 @@ SEGMENTS = st.one_of(
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdentityHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdentityHarness]:
     """Yield one harness for all examples, so that each runs on the previous state."""
     harness = IdentityHarness(tmp_path_factory.mktemp("fuzz"))
     yield harness
@@ -72,18 +72,18 @@ def draw_path(data: st.DataObject, route: Route) -> str:
 
 @settings(max_examples=400, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.data())
-def test_no_request_causes_internal_error(site: IdentityHarness, data: st.DataObject) -> None:
+def test_no_request_causes_internal_error(harness: IdentityHarness, data: st.DataObject) -> None:
     """Any administrator request gets a status below 500 and OpenStack's error format."""
     # OAuth 2.0 routes use their own error format (RFC 6749).
-    routes = [route for route in site.app.table.routes if "OS-OAUTH2" not in route.path]
+    routes = [route for route in harness.app.table.routes if "OS-OAUTH2" not in route.path]
     route = data.draw(st.sampled_from(routes))
     path = draw_path(data, route)
     query = urlencode(data.draw(st.dictionaries(NAMES, st.text(max_size=40), max_size=3)))
     bodies = bodies_for_type(inspect.type_info(route.body))
     body = json.dumps(data.draw(bodies)).encode() if route.body else None
-    reply = site.call(route.method, f"{path}?{query}", raw=body, token=site.token("system"))
+    reply = harness.call(route.method, f"{path}?{query}", raw=body, token=harness.token("system"))
     if reply.status == 401:  # The example revoked its own token.
-        site._tokens.clear()
+        harness._tokens.clear()
     assert reply.status < 500, (route.method, path, query, body, reply.raw)
     if reply.status >= 400:
         assert reply.body["error"]["code"] == reply.status

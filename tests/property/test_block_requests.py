@@ -127,7 +127,7 @@ def test_corrupt_manifest_is_rejected(noise, place, bit):
 
 
 @pytest.fixture(scope="module")
-def site() -> Iterator[BlockStorageHarness]:
+def harness() -> Iterator[BlockStorageHarness]:
     with tempfile.TemporaryDirectory() as directory:
         harness = BlockStorageHarness(Path(directory))
         harness.settles = False
@@ -137,9 +137,9 @@ def site() -> Iterator[BlockStorageHarness]:
 
 @settings(max_examples=150, deadline=None)
 @given(data=st.data())
-def test_no_request_causes_internal_error(site, data):
+def test_no_request_causes_internal_error(harness, data):
     """Every route returns a status below 500, or 501, for arbitrary input."""
-    routes = [route for route in site.app.table.routes if "{project_id}" not in route.path]
+    routes = [route for route in harness.app.table.routes if "{project_id}" not in route.path]
     route = data.draw(st.sampled_from(routes))
     path = route.path.removeprefix("/v3")
     while "{" in path:
@@ -156,7 +156,7 @@ def test_no_request_causes_internal_error(site, data):
         st.sampled_from(["", "?limit=x", "?marker=%00", "?sort=id:asc&limit=1", "?name~=%25"])
     )
     payload = None if route.method in {"GET", "DELETE"} else body
-    reply = site.call(route.method, (path or "/") + query, payload, who="admin")
+    reply = harness.call(route.method, (path or "/") + query, payload, who="admin")
     assert reply.status < 500 or reply.status == 501, (route, reply)
 
 

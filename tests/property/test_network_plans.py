@@ -58,7 +58,7 @@ ATTRIBUTE_STRATEGIES: dict[str, dict[str, st.SearchStrategy[Any]]] = {
 }
 
 
-class Site(NamedTuple):
+class Harness(NamedTuple):
     """A service with a bound guest port, behind a router with an external gateway."""
 
     api: NetworkHarness
@@ -68,17 +68,17 @@ class Site(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def site() -> Iterator[Site]:
+def harness() -> Iterator[Harness]:
     """Yield one harness for all examples."""
     with tempfile.TemporaryDirectory() as directory:
         api = NetworkHarness(Path(directory))
         api.host("node1")
-        public, (net, subnet) = api.outside(), api.network("10.0.0.0/24")
+        public, (net, subnet) = api.external_network(), api.network("10.0.0.0/24")
         router = api.router(subnet, outside=public)
         bound = {"binding:host_id": "node1", "device_owner": "compute:nova"}
-        port = api.make("port", who="admin", network_id=net["id"], **bound)
+        port = api.create("port", who="admin", network_id=net["id"], **bound)
         group = api.list("security_group", "name=default", who="admin")[0]["id"]
-        floating = api.make("floatingip", who="admin", floating_network_id=public["id"])
+        floating = api.create("floatingip", who="admin", floating_network_id=public["id"])
         required = {
             "port": {"network_id": net["id"], **bound},
             "subnet": {"network_id": net["id"]},
@@ -86,38 +86,40 @@ def site() -> Iterator[Site]:
             "port_forwarding": {"protocol": "tcp", "internal_port_id": port["id"]},
         }
         path = f"/floatingips/{floating['id']}/port_forwardings"
-        yield Site(api, required, router["id"], path)
+        yield Harness(api, required, router["id"], path)
         api.close()
 
 
-def faults(site: Site) -> dict[str, str]:
+def faults(harness: Harness) -> dict[str, str]:
     """Return the faults in the plan for the guest's host."""
-    return plan(site.api.state("node1"), HOST_CONFIG).faults
+    return plan(harness.api.state("node1"), HOST_CONFIG).faults
 
 
 @settings(max_examples=80, deadline=None)
 @given(data=st.data())
-def test_accepted_resources_can_be_realized_on_host(site: Site, data: st.DataObject) -> None:
+def test_accepted_resources_can_be_realized_on_host(harness: Harness, data: st.DataObject) -> None:
     """Invalid ports, subnets, rules and port forwardings are rejected at request time."""
     kind = data.draw(st.sampled_from(sorted(ATTRIBUTE_STRATEGIES)))
     attributes = data.draw(st.fixed_dictionaries({}, optional=ATTRIBUTE_STRATEGIES[kind]))
-    paths = {"port": "/ports", "subnet": "/subnets", "port_forwarding": site.forwardings}
+    paths = {"port": "/ports", "subnet": "/subnets", "port_forwarding": harness.forwardings}
     path = paths.get(kind, "/security-group-rules")
-    reply = site.api.admin("POST", path, {kind: {**site.always[kind], **attributes}})
+    reply = harness.api.admin("POST", path, {kind: {**harness.always[kind], **attributes}})
     if reply.status == 201:
-        assert faults(site) == {}
-        assert site.api.admin("DELETE", f"{path}/{reply.body[kind]['id']}").status == 204
+        assert faults(harness) == {}
+        assert harness.api.admin("DELETE", f"{path}/{reply.body[kind]['id']}").status == 204
     else:
         assert reply.status in {400, 409}, reply
 
 
 @settings(max_examples=25, deadline=None)
 @given(hops=st.lists(st.tuples(st.sampled_from(ADDRESSES), st.sampled_from(ADDRESSES)), max_size=3))
-def test_accepted_routes_appear_in_router_plan(site: Site, hops: list[tuple[str, str]]) -> None:
+def test_accepted_routes_appear_in_router_plan(
+    harness: Harness, hops: list[tuple[str, str]]
+) -> None:
     routes = [{"destination": destination, "nexthop": hop} for destination, hop in hops]
-    reply = site.api.admin("PUT", f"/routers/{site.router}", {"router": {"routes": routes}})
+    reply = harness.api.admin("PUT", f"/routers/{harness.router}", {"router": {"routes": routes}})
     if reply.status == 200:
-        host_plan = plan(site.api.state("node1"), HOST_CONFIG)
-        next_hops = {way.via for way in host_plan.spaces[host_plan.routers[site.router]].paths}
+        host_plan = plan(harness.api.state("node1"), HOST_CONFIG)
+        next_hops = {way.via for way in host_plan.spaces[host_plan.routers[harness.router]].paths}
         assert host_plan.faults == {}
         assert {hop for _, hop in hops} <= next_hops

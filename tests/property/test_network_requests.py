@@ -95,20 +95,20 @@ ACTIONS = st.sampled_from(
 def cloud() -> Iterator[tuple[NetworkHarness, dict[str, str]]]:
     """Yield a service with one resource of each type, and their IDs."""
     with tempfile.TemporaryDirectory() as directory:
-        site = NetworkHarness(Path(directory))
-        site.host("node1")
-        outside = site.outside()
-        net, subnet = site.network()
+        harness = NetworkHarness(Path(directory))
+        harness.host("node1")
+        outside = harness.external_network()
+        net, subnet = harness.network()
         names = {
             "NET": net["id"],
             "SUBNET": subnet["id"],
-            "PORT": site.make("port", network_id=net["id"])["id"],
-            "ROUTER": site.router(subnet, outside=outside)["id"],
-            "GROUP": site.list("security_group")[0]["id"],
+            "PORT": harness.create("port", network_id=net["id"])["id"],
+            "ROUTER": harness.router(subnet, outside=outside)["id"],
+            "GROUP": harness.list("security_group")[0]["id"],
             "OUTSIDE": outside["id"],
         }
-        yield site, names
-        site.close()
+        yield harness, names
+        harness.close()
 
 
 def substitute_ids(value: Any, names: dict[str, str]) -> Any:
@@ -128,11 +128,11 @@ def test_no_request_causes_internal_error(
     cloud: tuple[NetworkHarness, dict[str, str]], data: st.DataObject
 ) -> None:
     """Known attributes get arbitrary values in create, update, list and action calls."""
-    site, names = cloud
+    harness, names = cloud
     kind = data.draw(st.sampled_from(sorted(KINDS)))
     attributes = [
         name
-        for route in site.app.table.routes
+        for route in harness.app.table.routes
         if route.path == f"/v2.0/{KINDS[kind]}" and hasattr(route.handler, "__self__")
         if hasattr(route.handler.__self__, "attributes")
         for name in route.handler.__self__.attributes.names
@@ -161,5 +161,5 @@ def test_no_request_causes_internal_error(
         ]
         path = f"{path}?{'&'.join(fields)}"
     caller = data.draw(st.sampled_from(["demo", "admin", "other"]))
-    reply = site.call(method, path, body, who=caller)
+    reply = harness.call(method, path, body, who=caller)
     assert reply.status < 500, (method, path, body, reply)

@@ -201,12 +201,12 @@ class Log(AccessLog):
 class Front:
     """One HTTP server with its own metrics, traffic counters and access log."""
 
-    def __init__(self, site: Site, *, short: bool) -> None:
-        env = site.local.env
+    def __init__(self, harness: Harness, *, short: bool) -> None:
+        env = harness.local.env
         self.metrics, self.log = Metrics(), Log()
         config = Config("test", "127.0.0.1", 8080, 5000, "us-east-1", ("localhost",), 1, "n")
-        store, authenticator = encrypted(site.store, env), RpcAuthenticator(site.keys)
-        cached = site.store.cached if short else None
+        store, authenticator = encrypted(harness.store, env), RpcAuthenticator(harness.keys)
+        cached = harness.store.cached if short else None
         self.router = create_router(
             env, store, config, authenticator, self.metrics, self.log, cached=cached
         )
@@ -243,7 +243,7 @@ class Front:
         return *records, entries
 
 
-class Site:
+class Harness:
     """A cluster, a proxy with both fronts, and the store of a second proxy."""
 
     def __init__(self, local: LocalCluster) -> None:
@@ -312,15 +312,15 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[asyncio.Runner, Site]]:
-    async def start() -> Site:
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[asyncio.Runner, Harness]]:
+    async def start() -> Harness:
         local = await LocalCluster(tmp_path_factory.mktemp("short"), count=3).__aenter__()
-        return Site(local)
+        return Harness(local)
 
     with asyncio.Runner() as runner:
-        site = runner.run(start())
-        yield runner, site
-        runner.run(site.local.__aexit__())
+        harness = runner.run(start())
+        yield runner, harness
+        runner.run(harness.local.__aexit__())
 
 
 def one_of(*values: Any) -> st.SearchStrategy[Any]:
@@ -353,55 +353,55 @@ reads = st.builds(
 @settings(max_examples=25)
 @given(steps=st.lists(st.tuples(changes, st.lists(reads, max_size=3)), min_size=1, max_size=5))
 def test_both_paths_have_the_same_effects(running, steps) -> None:
-    runner, site = running
+    runner, harness = running
 
     async def scenario() -> None:
-        await site.begin()
-        await site.put("a", 5, {})
+        await harness.begin()
+        await harness.put("a", 5, {})
         for (action, *arguments), chosen_reads in steps:
-            await getattr(site, action)(*arguments)
+            await getattr(harness, action)(*arguments)
             # The first plain read could be stale, and the second follows a refill of the caches.
             plain = [Read(method, name) for name in NAMES for method in ("GET", "HEAD", "GET")]
             for read in (*plain, *chosen_reads):
-                await site.compare(read)
+                await harness.compare(read)
 
     runner.run(scenario())
 
 
 def test_every_request_variation_and_every_setting_agrees(running) -> None:
     """Cover each single deviation from a plain read, which random examples could miss."""
-    runner, site = running
+    runner, harness = running
 
     async def is_served(read: Read) -> bool:
         """Allow for reads that attach the counters or refresh the bucket's record."""
-        return any([await site.compare(read) for _ in range(4)])
+        return any([await harness.compare(read) for _ in range(4)])
 
     async def scenario() -> None:
-        await site.begin()
+        await harness.begin()
         for size in (5, 3000):  # An inline body and a blob.
-            await site.put("a", size, {})
+            await harness.put("a", size, {})
             assert await is_served(Read("GET"))
             assert await is_served(Read("HEAD"))
         for method, variation in itertools.product(("GET", "HEAD"), VARIATIONS):
             await is_served(Read(method)._replace(**variation))
         for setting in BUCKET_SETTINGS:
-            await site.begin()
-            await site.put("a", 5, {})
-            await site.configure(setting)
+            await harness.begin()
+            await harness.put("a", 5, {})
+            await harness.configure(setting)
             served = await is_served(Read())
             assert served == (setting not in {"versioning", "object-lock", "policy"}), setting
-        await site.begin()
+        await harness.begin()
         for headers in PUT_HEADERS:
-            await site.put("a", 5, headers)
+            await harness.put("a", 5, headers)
             await is_served(Read(headers=READ_HEADERS[0]))
         for expires_s, attributes in ((1, {}), *((0, link) for link in indirect)):
-            await site.put_elsewhere("a", expires_s, attributes)
+            await harness.put_elsewhere("a", expires_s, attributes)
             assert not await is_served(Read())
-        await site.put("a", 5, {})
+        await harness.put("a", 5, {})
         for kind in ("revoked", "expired", "no roles", "limited"):
-            await site.change_key("owner", "valid")
+            await harness.change_key("owner", "valid")
             assert await is_served(Read())
-            await site.change_key("owner", kind)
+            await harness.change_key("owner", kind)
             assert not await is_served(Read())
 
     runner.run(scenario())

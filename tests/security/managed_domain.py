@@ -12,29 +12,29 @@ PASSWORD = "a-password"
 class Domain:
     """The default domain with a manager and one project."""
 
-    def __init__(self, site: IdentityHarness) -> None:
-        self.site = site
+    def __init__(self, harness: IdentityHarness) -> None:
+        self.harness = harness
         self.roles = {
-            role["name"]: role["id"] for role in site.admin("GET", "/v3/roles").body["roles"]
+            role["name"]: role["id"] for role in harness.admin("GET", "/v3/roles").body["roles"]
         }
         self.manager = self.user("manager")
         self.grant(f"domains/default/users/{self.manager}", "manager")
-        login = site.login("manager", PASSWORD, {"domain": {"id": "default"}})
+        login = harness.login("manager", PASSWORD, {"domain": {"id": "default"}})
         self.token = login.headers["x-subject-token"]
-        self.project = site.make("project", name="work")["id"]
+        self.project = harness.create("project", name="work")["id"]
 
     def user(self, name: str) -> str:
-        return str(self.site.make("user", name=name, password=PASSWORD)["id"])
+        return str(self.harness.create("user", name=name, password=PASSWORD)["id"])
 
     def group(self, name: str) -> str:
-        return str(self.site.make("group", name=name)["id"])
+        return str(self.harness.create("group", name=name)["id"])
 
     def grant(self, where: str, role: str) -> None:
-        assert self.site.admin("PUT", f"/v3/{where}/roles/{self.roles[role]}").status == 204
+        assert self.harness.admin("PUT", f"/v3/{where}/roles/{self.roles[role]}").status == 204
 
     def __call__(self, method: str, path: str, body: Any = None) -> int:
         """Send a request as the manager and return its status."""
-        return self.site.call(method, f"/v3/{path}", body, token=self.token).status
+        return self.harness.call(method, f"/v3/{path}", body, token=self.token).status
 
     def changes(self, user: str) -> set[int]:
         """Try every change to a user, with deletion last, and return the set of statuses."""

@@ -101,11 +101,11 @@ def mutating_operations(table: RouteTable) -> set[tuple[str, str, str]]:
 
 def test_every_mutating_operation_has_a_row(tmp_path: Path) -> None:
     """The rows must match the routing tables exactly, including individual actions."""
-    site = ConsoleHarness(tmp_path)
+    harness = ConsoleHarness(tmp_path)
     operators = OperateHarness(tmp_path / "ring")
-    apps = {app.prefix[1:]: app for app in (*site.apps, operators.app)}
+    apps = {app.prefix[1:]: app for app in (*harness.apps, operators.app)}
     tables = {name: app.table for name, app in apps.items() if name not in WITHOUT_ROWS}
-    site.close()
+    harness.close()
     operators.cluster.close()
     listed = defaultdict(set)
     for row in rows():
@@ -152,7 +152,7 @@ def test_no_caller_can_change_another_projects_resources(
             before = cloud.state()
             succeeded = defaultdict(list)
             for row in rows():
-                path, body = cloud.filled(row.path), cloud.filled(row.body)
+                path, body = cloud.fill_placeholders(row.path), cloud.fill_placeholders(row.body)
                 for caller, token in cloud.callers.items():
                     reply = cloud.call(token, row.method, row.service, path, body, row.version)
                     if not is_denied(reply):

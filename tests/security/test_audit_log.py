@@ -49,15 +49,15 @@ UNAUDITED = {
 }
 
 
-class Site:
+class Harness:
     """The whole control plane and an object store, with an open audit log."""
 
     def __init__(self, directory: Path) -> None:
-        self.harness = ConsoleHarness(directory, ring=True, objects=True)
+        self.control_plane = ConsoleHarness(directory, ring=True, objects=True)
         self._directory = directory / "audit"
         self._offsets = dict.fromkeys(LOG_NAMES, 0)
         AUDIT.open(self._directory, LogSettings())
-        self.admin = ConsoleUser(self.harness)
+        self.admin = ConsoleUser(self.control_plane)
         self.project = SECRETS.account.removeprefix("AUTH_")
 
     def events(self) -> list[dict[str, Any]]:
@@ -78,7 +78,7 @@ class Site:
         if body:
             request.body.feed(body)
         request.body.finish()
-        return self.harness.run(self.harness.site.apis(request))
+        return self.control_plane.run(self.control_plane.console_context.apis(request))
 
     def call(self, method: str, path: str, body: Any = None) -> Any:
         headers = {"x-auth-token": self.admin.token, "accept": "application/json"}
@@ -97,38 +97,40 @@ class Site:
         return self.objects(method, target, dict(request.headers))
 
     def objects(self, method: str, target: str, headers: dict[str, str], body: bytes = b"") -> Any:
-        return self.harness.run(self.harness.store.call(method, target, body, headers=headers))
+        return self.control_plane.run(
+            self.control_plane.store.call(method, target, body, headers=headers)
+        )
 
 
 @pytest.fixture(scope="module")
-def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    site = Site(tmp_path_factory.mktemp("audit"))
-    yield site
+def shared_harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harness]:
+    harness = Harness(tmp_path_factory.mktemp("audit"))
+    yield harness
     AUDIT.open(None, LogSettings())
-    site.harness.close()
+    harness.control_plane.close()
 
 
 @pytest.fixture
-def site(shared_site: Site) -> Site:
-    shared_site.events()
-    return shared_site
+def harness(shared_harness: Harness) -> Harness:
+    shared_harness.events()
+    return shared_harness
 
 
 def summary(events: list[dict[str, Any]], *fields: str) -> list[tuple[Any, ...]]:
     return sorted(tuple(event.get(field, "") for field in fields) for event in events)
 
 
-def test_every_changing_route_leaves_one_event(site: Site) -> None:
+def test_every_changing_route_leaves_one_event(harness: Harness) -> None:
     """Each route is called without credentials, so that the request changes nothing."""
-    assert site.harness.ring is not None
+    assert harness.control_plane.ring is not None
     count, unaudited = 0, set()
-    for app in (*site.harness.apps, site.harness.ring.app):
+    for app in (*harness.control_plane.apps, harness.control_plane.ring.app):
         for route in app.table.routes:
             if route.method in SAFE_METHODS:
                 continue
             path = (app.prefix + VARIABLE.sub("a" * 32, route.path)).rstrip("/")
-            site.send(route.method, path, {"accept": "application/json"})
-            events = summary(site.events(), "api", "action", "resource", "peer")
+            harness.send(route.method, path, {"accept": "application/json"})
+            events = summary(harness.events(), "api", "action", "resource", "peer")
             if events:
                 assert events == [(app.prefix[1:], route.method, path, "192.0.2.7")]
                 count += 1
@@ -138,31 +140,31 @@ def test_every_changing_route_leaves_one_event(site: Site) -> None:
     assert count > 400
 
 
-def test_every_console_form_leaves_an_event(site: Site) -> None:
+def test_every_console_form_leaves_an_event(harness: Harness) -> None:
     paths = [(method, path) for method, path in PAGES if method != "GET" and "/sign" not in path]
     for method, path in (*paths, *(("POST", path) for path in LOGIN_PATHS)):
         request = Request(method, "/console" + VARIABLE.sub("x", path), "", {})
-        site.harness.run(site.harness.console.handle(request))
-        assert summary(site.events(), "api", "resource") == [("console", request.path)]
+        harness.control_plane.run(harness.control_plane.console.handle(request))
+        assert summary(harness.events(), "api", "resource") == [("console", request.path)]
 
 
-def test_every_changing_iam_and_sts_action_leaves_an_event(site: Site) -> None:
+def test_every_changing_iam_and_sts_action_leaves_an_event(harness: Harness) -> None:
     for service in (IAM, STS):
         for action, operation in service.operations.items():
-            site.query(service.name, Action=action, Unsupported="x")
+            harness.query(service.name, Action=action, Unsupported="x")
             is_audited = operation.writes or QUERY_LOGIN.match(action)
             expected = [(action, "admin", "signature")] if is_audited else []
-            assert summary(site.events(), "action", "user", "auth") == expected
-    site.query("iam", Action="CreateUser", UserName="bob")
-    [event] = site.events()
+            assert summary(harness.events(), "action", "user", "auth") == expected
+    harness.query("iam", Action="CreateUser", UserName="bob")
+    [event] = harness.events()
     assert (event["resource"], event["result"]) == ("UserName=bob", "success")
     assert event["resource_id"].endswith(":user/bob")
 
 
-def test_every_changing_cloudformation_action_leaves_an_event(site: Site) -> None:
-    [app] = [app for app in site.harness.apps if app.prefix == "/cloudformation"]
+def test_every_changing_cloudformation_action_leaves_an_event(harness: Harness) -> None:
+    [app] = [app for app in harness.control_plane.apps if app.prefix == "/cloudformation"]
     for action, operation in app.table.routes[0].handler.__self__.operations.items():
-        site.query("cloudformation", Action=action, Unsupported="x")
+        harness.query("cloudformation", Action=action, Unsupported="x")
         changes = operation.rule in {
             "stacks:create",
             "stacks:update",
@@ -171,13 +173,15 @@ def test_every_changing_cloudformation_action_leaves_an_event(site: Site) -> Non
             "resource:signal",
         }
         assert changes == (QUERY_READ.match(action) is None)
-        assert summary(site.events(), "action") == ([(action,)] if changes else [])
+        assert summary(harness.events(), "action") == ([(action,)] if changes else [])
 
 
-def test_an_event_names_the_caller_the_created_resource_and_the_action(site: Site) -> None:
-    response = site.call("POST", "/volume/v3/volumes", {"volume": {"size": 1, "name": "private"}})
+def test_an_event_names_the_caller_the_created_resource_and_the_action(harness: Harness) -> None:
+    response = harness.call(
+        "POST", "/volume/v3/volumes", {"volume": {"size": 1, "name": "private"}}
+    )
     volume_id = json.loads(response.body)["volume"]["id"]
-    [event] = site.events()
+    [event] = harness.events()
     assert re.fullmatch(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z", event.pop("time"))
     assert event.pop("user_id")
     assert event == {
@@ -186,7 +190,7 @@ def test_an_event_names_the_caller_the_created_resource_and_the_action(site: Sit
         "auth": "token",
         "user": "admin",
         "project": "admin",
-        "project_id": site.project,
+        "project_id": harness.project,
         "api": "volume",
         "action": "POST",
         "resource": "/volume/v3/volumes",
@@ -196,58 +200,62 @@ def test_an_event_names_the_caller_the_created_resource_and_the_action(site: Sit
         "peer": "192.0.2.7",
         "request_id": dict(response.headers)["x-openstack-request-id"],
     }
-    site.call("GET", f"/volume/v3/volumes/{volume_id}")
-    site.call("POST", "/compute/v2.1/servers/none/action", {"reboot": {"type": "HARD"}})
-    assert summary(site.events(), "action", "result", "stream") == [("reboot", "error", "refused")]
+    harness.call("GET", f"/volume/v3/volumes/{volume_id}")
+    harness.call("POST", "/compute/v2.1/servers/none/action", {"reboot": {"type": "HARD"}})
+    assert summary(harness.events(), "action", "result", "stream") == [
+        ("reboot", "error", "refused")
+    ]
 
 
-def test_logins_name_only_existing_users(site: Site) -> None:
+def test_logins_name_only_existing_users(harness: Harness) -> None:
     for name, password in (("admin", "wrong"), ("hunter2", "admin"), ("admin", SECRETS.key)):
         user = {"name": name, "domain": {"id": "default"}, "password": password}
         identity = {"methods": ["password"], "password": {"user": user}}
-        site.call("POST", "/identity/v3/auth/tokens", {"auth": {"identity": identity}})
-    assert summary(site.events(), "stream", "user", "auth", "result") == [
+        harness.call("POST", "/identity/v3/auth/tokens", {"auth": {"identity": identity}})
+    assert summary(harness.events(), "stream", "user", "auth", "result") == [
         ("logins", "admin", "login", "success"),
         ("unauthenticated", "", "failed", "denied"),
         ("unauthenticated", "admin", "failed", "denied"),
     ]
 
 
-def test_calls_of_a_stack_name_its_owner_and_the_request_that_created_it(site: Site) -> None:
+def test_calls_of_a_stack_name_its_owner_and_the_request_that_created_it(harness: Harness) -> None:
     resources = {"net": {"type": "OS::Neutron::Net"}, "user": {"type": "AWS::IAM::User"}}
     template = {"heat_template_version": "2018-08-31", "resources": resources}
-    path = f"/orchestration/v1/{site.project}/stacks"
-    response = site.call("POST", path, {"stack_name": "audited", "template": template})
-    site.admin.until("/console/stacks", "omplete")
+    path = f"/orchestration/v1/{harness.project}/stacks"
+    response = harness.call("POST", path, {"stack_name": "audited", "template": template})
+    harness.admin.until("/console/stacks", "omplete")
     request_id = dict(response.headers)["x-openstack-request-id"]
-    assert summary(site.events(), "api", "user", "auth", "result", "parent_request_id") == [
+    assert summary(harness.events(), "api", "user", "auth", "result", "parent_request_id") == [
         ("iam", "admin", "internal", "success", request_id),
         ("network", "admin", "internal", "success", request_id),
         ("orchestration", "admin", "token", "success", ""),
     ]
 
 
-def test_every_s3_bucket_change_leaves_an_event(site: Site) -> None:
-    site.s3("PUT", "/photos")
-    site.s3("PUT", "/photos/object")
-    assert summary(site.events(), "action", "resource", "user", "result") == [
+def test_every_s3_bucket_change_leaves_an_event(harness: Harness) -> None:
+    harness.s3("PUT", "/photos")
+    harness.s3("PUT", "/photos/object")
+    assert summary(harness.events(), "action", "resource", "user", "result") == [
         ("CreateBucket", f"{SECRETS.account}/photos", "admin", "success")
     ]
     for name, operation in OPERATIONS.items():
         if operation.level == BUCKET and operation.built:
-            site.s3(operation.method, f"/photos?{operation.selector}".rstrip("?"), secret="wrong")
+            harness.s3(
+                operation.method, f"/photos?{operation.selector}".rstrip("?"), secret="wrong"
+            )
             changes = name.startswith(("Put", "Create", "Delete")) and name != "DeleteObjects"
             expected = [(name, "admin", "failed", "denied")] if changes else []
-            assert summary(site.events(), "action", "user", "auth", "result") == expected
+            assert summary(harness.events(), "action", "user", "auth", "result") == expected
 
 
-def test_swift_account_and_container_changes_leave_events(site: Site) -> None:
-    headers, account = {"X-Auth-Token": site.admin.token}, f"/v1/{SECRETS.account}"
+def test_swift_account_and_container_changes_leave_events(harness: Harness) -> None:
+    headers, account = {"X-Auth-Token": harness.admin.token}, f"/v1/{SECRETS.account}"
     for method, path in (("POST", ""), ("PUT", "/c"), ("POST", "/c"), ("PUT", "/c/o")):
-        assert site.objects(method, account + path, headers).status < 300
-    site.objects("POST", f"{account}?bulk-delete", headers, b"/c/o\n/c\n")
-    site.objects("DELETE", f"{account}/c", {})
-    assert summary(site.events(), "action", "user", "result") == [
+        assert harness.objects(method, account + path, headers).status < 300
+    harness.objects("POST", f"{account}?bulk-delete", headers, b"/c/o\n/c\n")
+    harness.objects("DELETE", f"{account}/c", {})
+    assert summary(harness.events(), "action", "user", "result") == [
         ("DeleteContainer", "", "denied"),
         ("DeleteContainer", "admin", "success"),
         ("PostAccount", "admin", "success"),
@@ -296,14 +304,14 @@ def test_regular_events_take_space_from_the_overflow(tmp_path: Path) -> None:
     assert sum(size for name, size in sizes.items() if "overflow" not in name) > 5 * 2**20
 
 
-def test_the_spelling_of_a_path_does_not_hide_the_resource(site: Site) -> None:
+def test_the_spelling_of_a_path_does_not_hide_the_resource(harness: Harness) -> None:
     for path in ("/identity" + "/" * 5000 + "v3/regions/ab", "/identity/v3/regions/%61%62/"):
-        site.call("POST", "/identity/v3/regions", {"region": {"id": "ab"}})
-        site.events()
-        assert site.call("DELETE", path).status == 204
-        assert summary(site.events(), "resource") == [("/identity/v3/regions/ab",)]
-    site.s3("PUT", "/users1.backup")
-    assert summary(site.events(), "resource") == [(f"{SECRETS.account}/users1.backup",)]
+        harness.call("POST", "/identity/v3/regions", {"region": {"id": "ab"}})
+        harness.events()
+        assert harness.call("DELETE", path).status == 204
+        assert summary(harness.events(), "resource") == [("/identity/v3/regions/ab",)]
+    harness.s3("PUT", "/users1.backup")
+    assert summary(harness.events(), "resource") == [(f"{SECRETS.account}/users1.backup",)]
 
 
 @pytest.mark.parametrize("name", ["x" * 5000, "token=", 'secret="', "x-key:", "token%3Dhunter2"])

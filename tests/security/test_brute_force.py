@@ -27,7 +27,7 @@ WAIT_S = WAIT_US / 1e6
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[IdentityHarness]:
+def harness(tmp_path: Path) -> Iterator[IdentityHarness]:
     harness = IdentityHarness(tmp_path)
     yield harness
     harness.close()
@@ -36,19 +36,21 @@ def site(tmp_path: Path) -> Iterator[IdentityHarness]:
 class TotpUser:
     """A user with a TOTP credential, and helpers for logging in with it."""
 
-    def __init__(self, site: IdentityHarness, name: str = "careful", options: Any = RULES) -> None:
-        self.site, self.name = site, {"name": name, "domain": {"id": "default"}}
-        self.id = site.make("user", name=name, password="pw", options=options)["id"]
+    def __init__(
+        self, harness: IdentityHarness, name: str = "careful", options: Any = RULES
+    ) -> None:
+        self.harness, self.name = harness, {"name": name, "domain": {"id": "default"}}
+        self.id = harness.create("user", name=name, password="pw", options=options)["id"]
         blob = base64.b32encode(SECRET).decode()
         credential = {"user_id": self.id, "type": "totp", "blob": blob}
-        assert site.admin("POST", "/v3/credentials", {"credential": credential}).status == 201
+        assert harness.admin("POST", "/v3/credentials", {"credential": credential}).status == 201
 
     def code(self) -> str:
-        return passcode(SECRET, self.site.env.wall_us() // 1_000_000 // STEP_S)
+        return passcode(SECRET, self.harness.env.wall_us() // 1_000_000 // STEP_S)
 
     def wrong(self) -> str:
         """Return a passcode that stays invalid for many minutes."""
-        now = self.site.env.wall_us() // 1_000_000 // STEP_S
+        now = self.harness.env.wall_us() // 1_000_000 // STEP_S
         valid_codes = {passcode(SECRET, now + number) for number in range(-2, 40)}
         return next(text for text in map(str, range(100_000, 1_000_000)) if text not in valid_codes)
 
@@ -60,34 +62,34 @@ class TotpUser:
         }
         headers = {"Openstack-Auth-Receipt": receipt} if receipt else {}
         body = {"auth": {"identity": identity}}
-        return self.site.call("POST", "/v3/auth/tokens", body, headers=headers)
+        return self.harness.call("POST", "/v3/auth/tokens", body, headers=headers)
 
 
-def test_passcode_alone_does_not_authenticate(site: IdentityHarness) -> None:
+def test_passcode_alone_does_not_authenticate(harness: IdentityHarness) -> None:
     """A passcode alone works only if a rule allows it, and attempts are still limited."""
     for name, options in (("two", RULES), ("none", {})):
-        user = TotpUser(site, name, options)
+        user = TotpUser(harness, name, options)
         reply = user.enter(user.code())
         assert reply.status == 401
         assert "openstack-auth-receipt" not in reply.headers
         assert user.enter(user.code(), "password").status == 201
-    totp_only = TotpUser(site, "alone", {**RULES, "multi_factor_auth_rules": [["totp"]]})
+    totp_only = TotpUser(harness, "alone", {**RULES, "multi_factor_auth_rules": [["totp"]]})
     assert totp_only.enter(totp_only.code()).status == 201
-    site.env.advance(STEP_S)
+    harness.env.advance(STEP_S)
     for _ in range(FAILURES_BEFORE_WAIT):
         assert totp_only.enter(totp_only.wrong()).status == 401
     assert totp_only.enter(totp_only.code()).status == 401
 
 
 @pytest.mark.parametrize("way", ["receipt", "together"])
-def test_second_factor_attempts_are_limited(site: IdentityHarness, way: str) -> None:
+def test_second_factor_attempts_are_limited(harness: IdentityHarness, way: str) -> None:
     """Five wrong codes block even a valid code for a time, with or without receipts."""
-    user = TotpUser(site)
+    user = TotpUser(harness)
 
     def log_in(code: str) -> int:
         if way == "together":
             return user.enter(code, "password").status
-        receipt = site.login("careful", "pw").headers["openstack-auth-receipt"]
+        receipt = harness.login("careful", "pw").headers["openstack-auth-receipt"]
         return user.enter(code, receipt=receipt).status
 
     for _ in range(FAILURES_BEFORE_WAIT - 1):
@@ -95,19 +97,19 @@ def test_second_factor_attempts_are_limited(site: IdentityHarness, way: str) -> 
     assert log_in(user.code()) == 201
     for _ in range(FAILURES_BEFORE_WAIT):
         assert log_in(user.wrong()) == 401
-    site.env.advance(STEP_S)
+    harness.env.advance(STEP_S)
     assert log_in(user.code()) == 401
-    site.env.advance(WAIT_S)
+    harness.env.advance(WAIT_S)
     assert log_in(user.wrong()) == 401
-    site.env.advance(WAIT_S + STEP_S)
+    harness.env.advance(WAIT_S + STEP_S)
     assert log_in(user.code()) == 401  # Each further wrong code doubles the wait.
-    site.env.advance(WAIT_S)
+    harness.env.advance(WAIT_S)
     assert log_in(user.code()) == 201
 
 
-def test_attacker_without_password_cannot_lock_second_factor(site: IdentityHarness) -> None:
+def test_attacker_without_password_cannot_lock_second_factor(harness: IdentityHarness) -> None:
     """Passcodes sent without the password are not checked and do not count."""
-    user, other = TotpUser(site), site.login("demo", "demo-secret").headers["x-subject-token"]
+    user, other = TotpUser(harness), harness.login("demo", "demo-secret").headers["x-subject-token"]
     for _ in range(3 * FAILURES_BEFORE_WAIT):
         assert user.enter(user.wrong()).status == 401
         identity = {
@@ -115,17 +117,21 @@ def test_attacker_without_password_cannot_lock_second_factor(site: IdentityHarne
             "token": {"id": other},
             "totp": {"user": {**user.name, "passcode": user.wrong()}},
         }
-        assert site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}}).status == 401
+        assert (
+            harness.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}}).status == 401
+        )
     assert user.enter(user.code(), "password").status == 201
 
 
-def test_passcode_cannot_be_replayed_after_restart(site: IdentityHarness, tmp_path: Path) -> None:
+def test_passcode_cannot_be_replayed_after_restart(
+    harness: IdentityHarness, tmp_path: Path
+) -> None:
     """A replayed code is rejected, but does not count as a guess."""
-    user = TotpUser(site)
+    user = TotpUser(harness)
     code = user.code()
     assert user.enter(code, "password").status == 201
     again = IdentityHarness(tmp_path)
-    user.site = again
+    user.harness = again
     for _ in range(2 * FAILURES_BEFORE_WAIT):
         assert user.enter(code, "password").status == 401
     again.env.advance(STEP_S)
@@ -133,39 +139,39 @@ def test_passcode_cannot_be_replayed_after_restart(site: IdentityHarness, tmp_pa
     again.close()
 
 
-def test_no_login_method_bypasses_second_factor(site: IdentityHarness) -> None:
+def test_no_login_method_bypasses_second_factor(harness: IdentityHarness) -> None:
     """This covers Swift v1 authentication, application credentials and OAuth 2.0."""
     from authd.token.lookups import Lookups
     from core.auth.identity_wire import LoginCall
 
-    user = TotpUser(site)
-    project = site.make("project", name="p")["id"]
-    member = site.admin("GET", "/v3/roles?name=member").body["roles"][0]["id"]
+    user = TotpUser(harness)
+    project = harness.create("project", name="p")["id"]
+    member = harness.admin("GET", "/v3/roles?name=member").body["roles"][0]["id"]
     grant = f"/v3/projects/{project}/users/{user.id}/roles/{member}"
-    assert site.admin("PUT", grant).status == 204
+    assert harness.admin("PUT", grant).status == 204
     head = msgspec.msgpack.encode(LoginCall("p:careful", "pw"))
     with pytest.raises(Fault, match="requires authentication"):
-        site.run(Lookups(site.authority).login(head))
-    site.env.advance(STEP_S)
-    receipt = site.login("careful", "pw").headers["openstack-auth-receipt"]
+        harness.run(Lookups(harness.authority).login(head))
+    harness.env.advance(STEP_S)
+    receipt = harness.login("careful", "pw").headers["openstack-auth-receipt"]
     identity = {"methods": ["totp"], "totp": {"user": {**user.name, "passcode": user.code()}}}
     auth = {"identity": identity, "scope": {"project": {"id": project}}}
     headers = {"Openstack-Auth-Receipt": receipt}
-    token = site.call("POST", "/v3/auth/tokens", {"auth": auth}, headers=headers)
+    token = harness.call("POST", "/v3/auth/tokens", {"auth": auth}, headers=headers)
     path = f"/v3/users/{user.id}/application_credentials"
     body = {"application_credential": {"name": "robot", "roles": [{"name": "reader"}]}}
-    response = site.call("POST", path, body, token=token.headers["x-subject-token"])
+    response = harness.call("POST", path, body, token=token.headers["x-subject-token"])
     credential = response.body["application_credential"]
     client_secrets = {name: credential[name] for name in ("id", "secret")}
     identity = {"methods": ["application_credential"], "application_credential": client_secrets}
-    reply = site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
+    reply = harness.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
     assert reply.status == 401
     assert "openstack-auth-receipt" not in reply.headers
     form = (
         f"grant_type=client_credentials&client_id={client_secrets['id']}&client_secret={client_secrets['secret']}"
     ).encode()
     kind = {"Content-Type": "application/x-www-form-urlencoded"}
-    assert site.call("POST", "/v3/OS-OAUTH2/token", raw=form, headers=kind).status == 401
+    assert harness.call("POST", "/v3/OS-OAUTH2/token", raw=form, headers=kind).status == 401
 
 
 def test_lockout_does_not_affect_known_addresses(tmp_path: Path) -> None:
@@ -176,12 +182,12 @@ def test_lockout_does_not_affect_known_addresses(tmp_path: Path) -> None:
     settings = IdentitySettings(
         lockout_failure_attempts=3, lockout_duration_s=60, password_regex=ANY_PASSWORD
     )
-    site = IdentityHarness(tmp_path, settings=settings)
-    site.make("user", name="u", password="right")
+    harness = IdentityHarness(tmp_path, settings=settings)
+    harness.create("user", name="u", password="right")
 
     def log_in(source: str, password: str) -> int:
-        site.peer = source
-        return site.login("u", password).status
+        harness.peer = source
+        return harness.login("u", password).status
 
     assert log_in("home", "right") == 201
     for _ in range(5):
@@ -195,9 +201,9 @@ def test_lockout_does_not_affect_known_addresses(tmp_path: Path) -> None:
     for _ in range(3):
         assert log_in("home", "wrong") == 401
     assert log_in("home", "right") == 401
-    site.env.advance(61)
+    harness.env.advance(61)
     assert log_in("away", "right") == 201
-    site.close()
+    harness.close()
 
 
 # -- Fair queueing of logins ----------------------------------------------------------------------

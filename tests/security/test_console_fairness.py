@@ -15,10 +15,10 @@ from tests.support.console_harness import ConsoleUser
 def test_console_calls_are_charged_to_their_project(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    site, requesters = Tenants(tmp_path), []
+    harness, requesters = Tenants(tmp_path), []
     try:
-        project_id = site.create("project")
-        token = site.user(project_id)[1]
+        project_id = harness.create("project")
+        token = harness.user(project_id)[1]
         respond = app.respond
 
         def record_requester(*arguments):
@@ -27,10 +27,10 @@ def test_console_calls_are_charged_to_their_project(
 
         monkeypatch.setattr(app, "respond", record_requester)
         monkeypatch.setattr(app, "current_meter", object)  # As in the real API process.
-        browser = ConsoleUser(site, "nobody", "wrong")
+        browser = ConsoleUser(harness, "nobody", "wrong")
         browser.token = token
         assert browser.get("/console/volumes").status == 200
         assert "" not in requesters
         assert requesters[-1] == project_id
     finally:
-        site.close()
+        harness.close()

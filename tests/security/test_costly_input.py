@@ -29,18 +29,18 @@ GRANT = {"expires": "", "paths": [], "methods": [], "project": ""}
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[OrchestrationHarness]:
+def harness(tmp_path: Path) -> Iterator[OrchestrationHarness]:
     harness = OrchestrationHarness(tmp_path)
     yield harness
     harness.close()
 
 
-def adopt(site: OrchestrationHarness, template: dict[str, Any], entry: dict[str, Any]) -> int:
+def adopt(harness: OrchestrationHarness, template: dict[str, Any], entry: dict[str, Any]) -> int:
     data = json.dumps({"template": template, "resources": {"a": {"resource_id": "x", **entry}}})
-    return site.stack("POST", "/stacks", {"stack_name": "one", "adopt_stack_data": data}).status
+    return harness.stack("POST", "/stacks", {"stack_name": "one", "adopt_stack_data": data}).status
 
 
-def test_adopted_data_of_the_wrong_type_or_size_is_rejected(site: OrchestrationHarness) -> None:
+def test_adopted_data_of_the_wrong_type_or_size_is_rejected(harness: OrchestrationHarness) -> None:
     template = template_of(a=resource(SIGNED_URL, queue="q"))
     for data in (
         {"key": "." * 20_000},
@@ -52,35 +52,37 @@ def test_adopted_data_of_the_wrong_type_or_size_is_rejected(site: OrchestrationH
         {"gone": ["0"] * 10_001},
         {"size": "many"},
     ):
-        assert adopt(site, template, {"resource_data": data}) == 400, data
-        assert adopt(site, template, {"resources": {"b": {"resource_data": data}}}) == 400, data
+        assert adopt(harness, template, {"resource_data": data}) == 400, data
+        assert adopt(harness, template, {"resources": {"b": {"resource_data": data}}}) == 400, data
 
 
-def test_state_of_the_engine_is_not_adopted(site: OrchestrationHarness) -> None:
+def test_state_of_the_engine_is_not_adopted(harness: OrchestrationHarness) -> None:
     forged = {"hook": 1, "former_needs": 2, "reference": "forged", "member_definition": {}}
     entry = {"resource_data": {"value": "text", **forged}}
-    assert adopt(site, template_of(a=resource("OS::Heat::None")), entry) == 201
-    assert site.made()["stack_status"] == "ADOPT_COMPLETE"
-    data = site.stack("GET", f"{site.path()}/export").body["resources"]["a"]["resource_data"]
+    assert adopt(harness, template_of(a=resource("OS::Heat::None")), entry) == 201
+    assert harness.wait_for_stack()["stack_status"] == "ADOPT_COMPLETE"
+    data = harness.stack("GET", f"{harness.path()}/export").body["resources"]["a"]["resource_data"]
     assert data == {"value": "text", "reference": "x", "lent": True}
-    assert site.delete() == "DELETE_COMPLETE"
+    assert harness.delete() == "DELETE_COMPLETE"
 
 
-def test_masking_is_fast_even_with_keys_of_an_earlier_release(site: OrchestrationHarness) -> None:
+def test_masking_is_fast_even_with_keys_of_an_earlier_release(
+    harness: OrchestrationHarness,
+) -> None:
     key = "." * 1000 + "!"
     template = template_of(a=resource(SIGNED_URL, queue="q"))
     template["description"] = "." * 400_000 + "!"
-    assert adopt(site, template, {"resource_data": {"key": key, "grant": GRANT}}) == 201
-    assert site.made()["stack_status"] == "ADOPT_COMPLETE"
+    assert adopt(harness, template, {"resource_data": {"key": key, "grant": GRANT}}) == 201
+    assert harness.wait_for_stack()["stack_status"] == "ADOPT_COMPLETE"
 
     async def store(value: Any) -> None:
-        async with site.database.write() as db:
+        async with harness.database.write() as db:
             await rows.update_where(db, stacks.RESOURCES, {"data": {"key": value}})
 
     started_s = time.process_time()
     for value, ending in ((key, ".******"), ("." * 20_000 + "!", ".!"), (["x"], ".!"), (".", ".!")):
-        site.run(store(value))
-        reply = site.stack("GET", f"{site.path()}/template", who="demo:reader")
+        harness.run(store(value))
+        reply = harness.stack("GET", f"{harness.path()}/template", who="demo:reader")
         assert reply.body["description"].endswith(ending)
     assert time.process_time() - started_s < 2
 
@@ -147,8 +149,8 @@ def create_group(ec2: Any) -> str:
     return str(ec2.create_security_group(GroupName="g", Description="g", VpcId=vpc)["GroupId"])
 
 
-def test_rules_are_checked_before_the_first_change(site: OrchestrationHarness) -> None:
-    ec2 = ec2_client(site)
+def test_rules_are_checked_before_the_first_change(harness: OrchestrationHarness) -> None:
+    ec2 = ec2_client(harness)
     group, authorize = create_group(ec2), ec2.authorize_security_group_ingress
     (rule,) = authorize(GroupId=group, IpPermissions=permissions(1))["SecurityGroupRules"]
     change = {
@@ -165,10 +167,10 @@ def test_rules_are_checked_before_the_first_change(site: OrchestrationHarness) -
 
 
 def test_deadline_is_reported_in_each_protocol(
-    site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
+    harness: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each reading of the CPU clock adds a second, so the first check finds the deadline passed."""
-    ec2 = ec2_client(site)
+    ec2 = ec2_client(harness)
     group, readings = create_group(ec2), iter(range(10**9))
     monkeypatch.setattr(deadline, "CONTENDED_S", 0)
     monkeypatch.setattr(deadline, "UNCONTENDED_S", 0)
@@ -177,22 +179,26 @@ def test_deadline_is_reported_in_each_protocol(
     async def enable() -> None:
         fair_scheduler.enable(lambda: next(readings))
 
-    site.run(enable())
-    run = site.run
-    monkeypatch.setattr(site, "run", lambda work: run(fair_scheduler.run_fairly(work, "request")))
+    harness.run(enable())
+    run = harness.run
+    monkeypatch.setattr(
+        harness, "run", lambda work: run(fair_scheduler.run_fairly(work, "request"))
+    )
     authorize = ec2.authorize_security_group_ingress
     assert error_code(authorize, GroupId=group, IpPermissions=permissions(5)) == "InvalidRequest"
     assert (
         ec2.describe_security_groups(GroupIds=[group])["SecurityGroups"][0]["IpPermissions"] == []
     )
     body = {"networks": [{"name": "bulk"}] * 5}
-    reply = site.call("POST", "/networks", body, prefix="/network/v2.0")
+    reply = harness.call("POST", "/networks", body, prefix="/network/v2.0")
     assert reply.status == 400
     assert "Split it" in reply.body["NeutronError"]["message"]
-    assert site.call("GET", "/networks?name=bulk", prefix="/network/v2.0").body["networks"] == []
-    assert site.admin("POST", "/networks", body, prefix="/network/v2.0").status == 201
+    assert harness.call("GET", "/networks?name=bulk", prefix="/network/v2.0").body["networks"] == []
+    assert harness.admin("POST", "/networks", body, prefix="/network/v2.0").status == 201
 
     template = template_of(net=resource("OS::Neutron::Net"))
-    assert site.stack("POST", "/stacks", {"stack_name": "one", "template": template}).status == 400
-    monkeypatch.setattr(site, "run", run)
-    assert site.stack("GET", "/stacks").body["stacks"] == []
+    assert (
+        harness.stack("POST", "/stacks", {"stack_name": "one", "template": template}).status == 400
+    )
+    monkeypatch.setattr(harness, "run", run)
+    assert harness.stack("GET", "/stacks").body["stacks"] == []

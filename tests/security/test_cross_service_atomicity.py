@@ -11,22 +11,22 @@ from tests.support.compute_harness import NETWORK, ComputeHarness
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ComputeHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ComputeHarness]:
     """Yield a compute harness with hosts."""
     harness = ComputeHarness(tmp_path_factory.mktemp("halves"))
     yield harness
     harness.close()
 
 
-def service_state(site: ComputeHarness) -> Any:
+def service_state(harness: ComputeHarness) -> Any:
     """Return the state of the network, volume and image services."""
-    networks, volumes = site.networks, site.volumes
+    networks, volumes = harness.networks, harness.volumes
     return (
         networks.ports,
         volumes.all_volumes,
         volumes.attachments,
         volumes.snapshots,
-        site.images.all_images,
+        harness.images.all_images,
     )
 
 
@@ -42,19 +42,22 @@ def service_state(site: ComputeHarness) -> Any:
     ],
 )
 def test_failed_action_leaves_no_resources_behind(
-    site: ComputeHarness, path: str, body: dict[str, Any]
+    harness: ComputeHarness, path: str, body: dict[str, Any]
 ) -> None:
     """The action's job cannot be inserted, so no volume, port or image may change."""
-    server = site.boot()["id"]
-    resource_ids = {"VOLUME": site.volumes.add(name="mine").id, "PORT": site.networks.add().id}
+    server = harness.boot()["id"]
+    resource_ids = {
+        "VOLUME": harness.volumes.add(name="mine").id,
+        "PORT": harness.networks.add().id,
+    }
     body = {
         key: {name: resource_ids.get(value, value) for name, value in fields.items()}
         if fields
         else fields
         for key, fields in body.items()
     }
-    before = service_state(site)
-    site.fail_job_inserts()
-    assert site.call("POST", f"/servers/{server}/{path}", body, version="2.79").status == 500
-    site.allow_job_inserts()
-    assert service_state(site) == before
+    before = service_state(harness)
+    harness.fail_job_inserts()
+    assert harness.call("POST", f"/servers/{server}/{path}", body, version="2.79").status == 500
+    harness.allow_job_inserts()
+    assert service_state(harness) == before

@@ -12,9 +12,9 @@ from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, Identi
 
 @pytest.fixture(scope="module")
 def domain(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Domain]:
-    site = IdentityHarness(tmp_path_factory.mktemp("identity"))
-    yield Domain(site)
-    site.close()
+    harness = IdentityHarness(tmp_path_factory.mktemp("identity"))
+    yield Domain(harness)
+    harness.close()
 
 
 def test_manager_cannot_change_administrators(domain: Domain) -> None:
@@ -23,8 +23,8 @@ def test_manager_cannot_change_administrators(domain: Domain) -> None:
     It may also be inherited, come from a group or a trust, or belong to the bootstrap
     administrator.
     """
-    site = domain.site
-    bootstrap_admin = site.login("admin", ADMIN_PASSWORD).body["token"]["user"]["id"]
+    harness = domain.harness
+    bootstrap_admin = harness.login("admin", ADMIN_PASSWORD).body["token"]["user"]["id"]
     group = domain.group("admins")
     domain.grant(f"projects/{ADMIN_PROJECT}/groups/{group}", "admin")
     admins = [bootstrap_admin]
@@ -39,9 +39,9 @@ def test_manager_cannot_change_administrators(domain: Domain) -> None:
         domain.grant(where.format(admins[-1]), "admin")
     inheriting_user = domain.user("heir")
     path = f"/v3/OS-INHERIT/domains/default/users/{inheriting_user}/roles/{domain.roles['admin']}"
-    assert site.admin("PUT", f"{path}/inherited_to_projects").status == 204
+    assert harness.admin("PUT", f"{path}/inherited_to_projects").status == 204
     member = domain.user("colleague")
-    assert site.admin("PUT", f"/v3/groups/{group}/users/{member}").status == 204
+    assert harness.admin("PUT", f"/v3/groups/{group}/users/{member}").status == 204
     trustee = domain.user("trustee")
     trust = {
         "trustor_user_id": bootstrap_admin,
@@ -50,7 +50,7 @@ def test_manager_cannot_change_administrators(domain: Domain) -> None:
         "impersonation": False,
         "roles": [{"name": "admin"}],
     }
-    assert site.admin("POST", "/v3/OS-TRUST/trusts", {"trust": trust}).status == 201
+    assert harness.admin("POST", "/v3/OS-TRUST/trusts", {"trust": trust}).status == 201
     for privileged_user in (*admins, inheriting_user, member, trustee):
         assert domain.changes(privileged_user) == {403}
 
@@ -82,8 +82,8 @@ def test_manager_cannot_disable_or_delete_admin_project(domain: Domain) -> None:
 
 def test_manager_cannot_change_user_with_roles_in_other_domain(domain: Domain) -> None:
     """Resetting the password would expose access that the other domain granted."""
-    other_domain = domain.site.make("domain", name="elsewhere")["id"]
-    project = domain.site.make("project", name="theirs", domain_id=other_domain)["id"]
+    other_domain = domain.harness.create("domain", name="elsewhere")["id"]
+    project = domain.harness.create("project", name="theirs", domain_id=other_domain)["id"]
     user = domain.user("guest")
     domain.grant(f"projects/{project}/users/{user}", "member")
     assert domain.changes(user) == {403}
@@ -92,7 +92,7 @@ def test_manager_cannot_change_user_with_roles_in_other_domain(domain: Domain) -
 def test_manager_can_manage_ordinary_users_and_projects(domain: Domain) -> None:
     """This includes role grants, other managers and the manager's own user."""
     body = {"user": {"name": "new", "password": PASSWORD, "domain_id": "default"}}
-    reply = domain.site.call("POST", "/v3/users", body, token=domain.token)
+    reply = domain.harness.call("POST", "/v3/users", body, token=domain.token)
     user = reply.body["user"]["id"]
     for role in ("member", "manager", "reader"):
         path = f"projects/{domain.project}/users/{user}/roles/{domain.roles[role]}"

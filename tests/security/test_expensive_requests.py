@@ -67,7 +67,7 @@ def images(tmp_path: Path) -> Iterator[ImageHarness]:
     harness.close()
 
 
-def count_loop_turns(site: ComputeHarness | NetworkHarness, path: str) -> int:
+def count_loop_turns(harness: ComputeHarness | NetworkHarness, path: str) -> int:
     """Count the event loop turns that another task gets during a list request."""
     count = 0
 
@@ -77,47 +77,49 @@ def count_loop_turns(site: ComputeHarness | NetworkHarness, path: str) -> int:
             await asyncio.sleep(0)
             count += 1
 
-    assert site.call("GET", path).status == 200  # Warm up the database connections.
-    other = site.loop.create_task(wait_for_turns())
-    reply = site.call("GET", path)
+    assert harness.call("GET", path).status == 200  # Warm up the database connections.
+    other = harness.loop.create_task(wait_for_turns())
+    reply = harness.call("GET", path)
     other.cancel()
     assert reply.status == 200, reply
     return count
 
 
 def count_statements(
-    site: ComputeHarness | NetworkHarness, method: str, path: str, body: Any
+    harness: ComputeHarness | NetworkHarness, method: str, path: str, body: Any
 ) -> int:
     """Count the SQL statements that a request executes."""
     with recorded_statements() as statements:
-        reply = site.call(method, path, body)
+        reply = harness.call(method, path, body)
     assert reply.status in {200, 201}, reply
     return len(statements)
 
 
-def insert_copies(site: ComputeHarness, row: JsonObject, count: int, **columns: Any) -> list[str]:
+def insert_copies(
+    harness: ComputeHarness, row: JsonObject, count: int, **columns: Any
+) -> list[str]:
     """Insert copies of a server row and return their IDs."""
     new_rows = [
-        {**row, **columns, "id": site.service.new_id(), "number": row["number"] + 1 + n}
+        {**row, **columns, "id": harness.service.new_id(), "number": row["number"] + 1 + n}
         for n in range(count)
     ]
 
     async def work() -> None:
-        async with site.database.write() as db:
+        async with harness.database.write() as db:
             await rows.insert_all(db, servers.TABLE, new_rows)
 
-    site.run(work())
+    harness.run(work())
     return [new_row["id"] for new_row in new_rows]
 
 
-def first_server_row(site: ComputeHarness) -> JsonObject:
+def first_server_row(harness: ComputeHarness) -> JsonObject:
     """Return the first server row."""
 
     async def work() -> JsonObject:
-        async with site.database.read() as db:
+        async with harness.database.read() as db:
             return (await rows.fetch_all(db, sa.select(servers.TABLE)))[0]
 
-    server_row: JsonObject = site.run(work())
+    server_row: JsonObject = harness.run(work())
     return server_row
 
 
@@ -210,7 +212,7 @@ def test_bulk_port_create_needs_no_extra_statements(
     # Two equal random MACs cost one more statement, which would happen in 1 of 370 runs.
     monkeypatch.setattr(network.env, "random_bytes", random.Random(1).randbytes)
     net, _ = network.network("10.0.0.0/16")
-    network.make("port", network_id=net["id"])
+    network.create("port", network_id=net["id"])
     baseline = count_statements(network, "POST", "/ports", {"ports": [{"network_id": net["id"]}]})
     many = {"ports": [{"network_id": net["id"], "name": f"p{n}"} for n in range(300)]}
     assert count_statements(network, "POST", "/ports", many) <= baseline
@@ -224,7 +226,7 @@ def test_bulk_port_create_needs_no_extra_statements(
 def test_other_bulk_creates_need_few_statements(network: NetworkHarness) -> None:
     """This covers rules, networks, subnets, and a SLAAC subnet that updates all ports."""
     net, _ = network.network("10.0.0.0/16")
-    group = network.make("security_group", name="g")
+    group = network.create("security_group", name="g")
     rule = {"security_group_id": group["id"], "direction": "ingress", "protocol": "tcp"}
     rules = [{**rule, "port_range_min": n, "port_range_max": n} for n in range(1, 90)]
     baseline = count_statements(
@@ -274,7 +276,7 @@ def test_bulk_create_is_atomic(network: NetworkHarness) -> None:
 
 def test_long_network_listing_yields_to_other_tasks(network: NetworkHarness) -> None:
     """This includes resources that have no quota."""
-    network.make("subnetpool", name="p", prefixes=["10.0.0.0/8"])
+    network.create("subnetpool", name="p", prefixes=["10.0.0.0/8"])
 
     async def fill() -> None:
         from networkd.tables import network as tables
@@ -293,8 +295,8 @@ def test_long_network_listing_yields_to_other_tasks(network: NetworkHarness) -> 
 def test_large_prefix_lists_are_cheap_and_bounded(network: NetworkHarness) -> None:
     """Updating 1,000 prefixes is not quadratic, and more prefixes are rejected."""
     prefixes = [f"10.{n // 250}.{n % 250}.0/25" for n in range(1000)]
-    pool = network.make("subnetpool", name="p", prefixes=prefixes, default_prefixlen=26)
-    group = network.make("address_group", name="g", addresses=prefixes)
+    pool = network.create("subnetpool", name="p", prefixes=prefixes, default_prefixlen=26)
+    group = network.create("address_group", name="g", addresses=prefixes)
     started = time.process_time()
     assert network.update("subnetpool", pool["id"], prefixes=prefixes).status == 200
     removed = {"prefixes": [f"10.{n // 250}.{n % 250}.8/32" for n in range(1000)]}
@@ -315,7 +317,7 @@ def test_other_users_credentials_are_not_decrypted(identity: IdentityHarness) ->
     user_id = identity.demo(
         "GET", "/v3/auth/tokens", headers={"x-subject-token": identity.token("demo")}
     ).body["token"]["user"]["id"]
-    other_user_id = identity.make("user", name="stranger", password="p" * 8)["id"]
+    other_user_id = identity.create("user", name="stranger", password="p" * 8)["id"]
     body = {"credential": {"type": "cert", "blob": "mine", "user_id": user_id}}
     assert identity.demo("POST", "/v3/credentials", body).status == 201
 
@@ -382,7 +384,7 @@ def test_number_of_trusts_per_user_is_limited(identity: IdentityHarness) -> None
     """
     token = identity.token("demo")
     user_id = get_user_id(identity, token)
-    victim = identity.make("user", name="victim", password="p" * 8)["id"]
+    victim = identity.create("user", name="victim", password="p" * 8)["id"]
     trust = {"trustor_user_id": user_id, "trustee_user_id": victim, "impersonation": False}
 
     def lend() -> int:

@@ -15,7 +15,7 @@ from tests.support.network_harness import Item, NetworkHarness, Reply
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[NetworkHarness]:
+def harness(tmp_path: Path) -> Iterator[NetworkHarness]:
     """Yield a network harness with empty tables."""
     harness = NetworkHarness(tmp_path)
     yield harness
@@ -23,48 +23,48 @@ def site(tmp_path: Path) -> Iterator[NetworkHarness]:
 
 
 def create_shared_network(
-    site: NetworkHarness, cidr: str = "10.77.0.0/24", **more: Any
+    harness: NetworkHarness, cidr: str = "10.77.0.0/24", **more: Any
 ) -> tuple[Item, Item]:
     """Create a shared network owned by `demo`, and return it with its subnet."""
-    net, subnet = site.network(cidr, **more)
-    assert site.update("network", net["id"], who="admin", shared=True).status == 200
+    net, subnet = harness.network(cidr, **more)
+    assert harness.update("network", net["id"], who="admin", shared=True).status == 200
     return net, subnet
 
 
-def add_interface_by_port(site: NetworkHarness, router: Item, net: Item, caller: str) -> Reply:
+def add_interface_by_port(harness: NetworkHarness, router: Item, net: Item, caller: str) -> Reply:
     """Create a port on a network and add it to a router as an interface."""
-    port = site.make("port", who=caller, network_id=net["id"])
+    port = harness.create("port", who=caller, network_id=net["id"])
     path = f"/routers/{router['id']}/add_router_interface"
-    return site.call("PUT", path, {"port_id": port["id"]}, who=caller)
+    return harness.call("PUT", path, {"port_id": port["id"]}, who=caller)
 
 
-def test_router_interface_requires_owning_the_network(site: NetworkHarness) -> None:
+def test_router_interface_requires_owning_the_network(harness: NetworkHarness) -> None:
     """Neutron bug 1757482: a tenant cannot add an interface by subnet or by port.
 
     Adding it by subnet would take the gateway address. The network's owner and administrators may
     add one.
     """
-    net, subnet = create_shared_network(site)
-    external = site.outside()
-    external_subnet = site.list("subnet", f"network_id={external['id']}", who="admin")[0]
-    router = site.make("router", who="other")
+    net, subnet = create_shared_network(harness)
+    external = harness.external_network()
+    external_subnet = harness.list("subnet", f"network_id={external['id']}", who="admin")[0]
+    router = harness.create("router", who="other")
     for foreign_subnet in (subnet, external_subnet):
-        reply = site.leg(router, foreign_subnet, who="other")
+        reply = harness.add_interface(router, foreign_subnet, who="other")
         assert reply.status == 400, reply
         assert "not owned by project making the request" in str(reply.body)
-    assert add_interface_by_port(site, router, net, "other").status == 400
-    assert site.list("port", f"device_id={router['id']}", who="admin") == []
-    assert add_interface_by_port(site, site.make("router"), net, "demo").status == 200
-    assert site.leg(router, subnet, who="admin").status == 200
+    assert add_interface_by_port(harness, router, net, "other").status == 400
+    assert harness.list("port", f"device_id={router['id']}", who="admin") == []
+    assert add_interface_by_port(harness, harness.create("router"), net, "demo").status == 200
+    assert harness.add_interface(router, subnet, who="admin").status == 200
 
 
-def test_tenant_on_shared_network_cannot_impersonate_gateway(site: NetworkHarness) -> None:
+def test_tenant_on_shared_network_cannot_impersonate_gateway(harness: NetworkHarness) -> None:
     """Only the owner may set the gateway address, MAC, address pairs or service owner.
 
     The same applies to disabling port security.
     """
-    net, subnet = create_shared_network(site)
-    port = site.make("port", who="other", network_id=net["id"])
+    net, subnet = create_shared_network(harness)
+    port = harness.create("port", who="other", network_id=net["id"])
     gateway = subnet["gateway_ip"]
     for attributes in (
         {"fixed_ips": [{"ip_address": gateway}]},
@@ -76,36 +76,40 @@ def test_tenant_on_shared_network_cannot_impersonate_gateway(site: NetworkHarnes
         {"device_owner": "network:mine"},
     ):
         body = {"port": {"network_id": net["id"], **attributes}}
-        assert site.call("POST", "/ports", body, who="other").status == 403, attributes
-        assert site.update("port", port["id"], who="other", **attributes).status == 403, attributes
+        assert harness.call("POST", "/ports", body, who="other").status == 403, attributes
+        assert harness.update("port", port["id"], who="other", **attributes).status == 403, (
+            attributes
+        )
     assert (
-        site.make("port", who="other", network_id=net["id"])["fixed_ips"][0]["ip_address"]
+        harness.create("port", who="other", network_id=net["id"])["fixed_ips"][0]["ip_address"]
         != gateway
     )
 
 
-def test_dns_name_age_counts_from_last_rename(site: NetworkHarness) -> None:
+def test_dns_name_age_counts_from_last_rename(harness: NetworkHarness) -> None:
     """An old port that takes a neighbour's name does not get priority from its age."""
-    site.host("node1")
-    net, _ = create_shared_network(site)
+    harness.host("node1")
+    net, _ = create_shared_network(harness)
     bound = {"binding:host_id": "node1", "device_owner": "compute:nova", "network_id": net["id"]}
-    old = site.make("port", who="admin", **bound)["id"]
-    site.env.advance(5.0)
-    first = site.make("port", who="admin", dns_name="db", **bound)["id"]
-    site.env.advance(5.0)
-    assert site.update("port", first, who="admin", description="busy").status == 200
-    assert site.update("port", old, who="admin", dns_name="db").status == 200
-    (host_network,) = site.state("node1").networks
+    old = harness.create("port", who="admin", **bound)["id"]
+    harness.env.advance(5.0)
+    first = harness.create("port", who="admin", dns_name="db", **bound)["id"]
+    harness.env.advance(5.0)
+    assert harness.update("port", first, who="admin", description="busy").status == 200
+    assert harness.update("port", old, who="admin", dns_name="db").status == 200
+    (host_network,) = harness.state("node1").networks
     since = {port.id: port.hostname_set_us for port in host_network.ports}
     assert 0 < since[first] < since[old]
 
 
-def test_floating_ip_cannot_use_gateway_address(site: NetworkHarness) -> None:
+def test_floating_ip_cannot_use_gateway_address(harness: NetworkHarness) -> None:
     """Project managers may choose an address, and this one would capture all egress."""
-    external = site.outside()
-    subnet = site.list("subnet", f"network_id={external['id']}", who="admin")[0]
+    external = harness.external_network()
+    subnet = harness.list("subnet", f"network_id={external['id']}", who="admin")[0]
     attributes = {
         "floating_network_id": external["id"],
         "floating_ip_address": subnet["gateway_ip"],
     }
-    assert site.call("POST", "/floatingips", {"floatingip": attributes}, who="admin").status == 409
+    assert (
+        harness.call("POST", "/floatingips", {"floatingip": attributes}, who="admin").status == 409
+    )

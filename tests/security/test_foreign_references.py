@@ -20,11 +20,11 @@ INSTANCE = "11111111-1111-4111-8111-111111111111"
 
 def test_block_storage_rejects_foreign_references(tmp_path: Path) -> None:
     """This covers the sources of volumes, snapshots, backups, transfers and attachments."""
-    site = BlockStorageHarness(tmp_path)
-    volume = site.make("volume", size=1)["id"]
-    snapshot = site.make("snapshot", volume_id=volume)["id"]
-    backup = site.make("backup", volume_id=volume)["id"]
-    attacker_volume = site.make("volume", size=1, who="other")["id"]
+    harness = BlockStorageHarness(tmp_path)
+    volume = harness.create("volume", size=1)["id"]
+    snapshot = harness.create("snapshot", volume_id=volume)["id"]
+    backup = harness.create("backup", volume_id=volume)["id"]
+    attacker_volume = harness.create("volume", size=1, who="other")["id"]
     attempts: list[tuple[str, dict[str, Any]]] = [
         ("/volumes", {"volume": {"size": 1, "source_volid": volume}}),
         ("/volumes", {"volume": {"size": 1, "snapshot_id": snapshot}}),
@@ -38,32 +38,33 @@ def test_block_storage_rejects_foreign_references(tmp_path: Path) -> None:
         (f"/volumes/{attacker_volume}/action", {"revert": {"snapshot_id": snapshot}}),
     ]
     for path, body in attempts:
-        reply = site.call("POST", path, body, who="other")
+        reply = harness.call("POST", path, body, who="other")
         assert reply.status in {400, 404}, (path, body, reply)
-    attacker_volumes = site.call("GET", "/volumes", who="other").body["volumes"]
+    attacker_volumes = harness.call("GET", "/volumes", who="other").body["volumes"]
     assert [row["id"] for row in attacker_volumes] == [attacker_volume]
-    own_backup = site.make("backup", volume_id=attacker_volume, who="other")["id"]
+    own_backup = harness.create("backup", volume_id=attacker_volume, who="other")["id"]
     restore_body = {"restore": {"volume_id": volume}}
     assert (
-        site.call("POST", f"/backups/{own_backup}/restore", restore_body, who="other").status == 404
+        harness.call("POST", f"/backups/{own_backup}/restore", restore_body, who="other").status
+        == 404
     )
-    site.close()
+    harness.close()
 
 
 def test_networking_rejects_foreign_references(tmp_path: Path) -> None:
     """This covers every body field that names a network, subnet, group, pool or port."""
-    site = NetworkHarness(tmp_path)
-    net, subnet = site.network()
-    external = site.make("network", who="admin", **{"router:external": True})
+    harness = NetworkHarness(tmp_path)
+    net, subnet = harness.network()
+    external = harness.create("network", who="admin", **{"router:external": True})
     external_subnet = {"network_id": external["id"], "ip_version": 4, "cidr": "203.0.113.0/24"}
-    site.make("subnet", who="admin", **external_subnet)
-    port = site.make("port", network_id=net["id"])
-    group = site.make("security_group", name="g")
-    addresses = site.make("address_group", name="a")
-    pool = site.make("subnetpool", name="p", prefixes=["10.0.0.0/8"])
-    own_net, own_subnet = site.network("10.66.0.0/24", who="other")
-    own_port = site.make("port", network_id=own_net["id"], who="other")
-    own_group = site.make("security_group", name="g", who="other")
+    harness.create("subnet", who="admin", **external_subnet)
+    port = harness.create("port", network_id=net["id"])
+    group = harness.create("security_group", name="g")
+    addresses = harness.create("address_group", name="a")
+    pool = harness.create("subnetpool", name="p", prefixes=["10.0.0.0/8"])
+    own_net, own_subnet = harness.network("10.66.0.0/24", who="other")
+    own_port = harness.create("port", network_id=own_net["id"], who="other")
+    own_group = harness.create("security_group", name="g", who="other")
     rule = {"security_group_id": own_group["id"], "direction": "ingress"}
     mixed = [{"subnet_id": subnet["id"]}]
     attempts: list[tuple[str, str, dict[str, Any]]] = [
@@ -94,14 +95,14 @@ def test_networking_rejects_foreign_references(tmp_path: Path) -> None:
         ),
     ]  # fmt: skip
     for path, kind, attributes in attempts:
-        reply = site.call("POST", f"/{path}", {kind: attributes}, who="other")
+        reply = harness.call("POST", f"/{path}", {kind: attributes}, who="other")
         assert reply.status in {400, 403, 404, 409}, (path, attributes, reply)
     for attributes in ({"fixed_ips": mixed}, {"security_groups": [group["id"]]}):
-        reply = site.call("PUT", f"/ports/{own_port['id']}", {"port": attributes}, who="other")
+        reply = harness.call("PUT", f"/ports/{own_port['id']}", {"port": attributes}, who="other")
         assert reply.status in {400, 404}, (attributes, reply)
-    assert len(site.list("port", f"network_id={net['id']}&device_owner=", who="admin")) == 1
+    assert len(harness.list("port", f"network_id={net['id']}&device_owner=", who="admin")) == 1
     assert own_subnet["id"] != subnet["id"]
-    site.close()
+    harness.close()
 
 
 def test_image_property_cannot_expose_foreign_snapshot(tmp_path: Path) -> None:
@@ -110,25 +111,25 @@ def test_image_property_cannot_expose_foreign_snapshot(tmp_path: Path) -> None:
     Compute creates server disks with service privileges, so booting or rebuilding from such an
     image used to expose any snapshot that it named.
     """
-    site = BlockStorageHarness(tmp_path)
-    volume = site.make("volume", size=1)["id"]
-    snapshot = site.make("snapshot", volume_id=volume)["id"]
+    harness = BlockStorageHarness(tmp_path)
+    volume = harness.create("volume", size=1)["id"]
+    snapshot = harness.create("snapshot", volume_id=volume)["id"]
     mapping = json.dumps([{"source_type": "snapshot", "boot_index": 0, "snapshot_id": snapshot}])
     for name, data in (("empty", b""), ("bytes", bytes(4096))):
-        site.images.add(data, name=name, properties={"block_device_mapping": mapping})
-    created = site.make("volume", size=1, imageRef="empty")
+        harness.images.add(data, name=name, properties={"block_device_mapping": mapping})
+    created = harness.create("volume", size=1, imageRef="empty")
     assert created["snapshot_id"] == snapshot
     for caller in ("admin", "other"):
         body = {"volume": {"size": 1, "imageRef": "empty"}}
-        assert site.call("POST", "/volumes", body, who=caller).status == 404
+        assert harness.call("POST", "/volumes", body, who=caller).status == 404
     for caller in ("admin", "demo"):
-        created = site.make("volume", who=caller, size=1, imageRef="bytes")
+        created = harness.create("volume", who=caller, size=1, imageRef="bytes")
         assert (created["status"], created["snapshot_id"]) == ("available", None)
     kind = {"name": "reserved", "os-volume-type-access:is_public": False}
-    assert site.admin("POST", "/types", {"volume_type": kind}).status == 200
+    assert harness.admin("POST", "/types", {"volume_type": kind}).status == 200
     typed = {"cinder_img_volume_type": "reserved"}
-    site.images.add(bytes(4096), name="typed", properties=typed)
+    harness.images.add(bytes(4096), name="typed", properties=typed)
     for caller in ("admin", "demo"):
         body = {"volume": {"size": 1, "imageRef": "typed"}}
-        assert site.call("POST", "/volumes", body, who=caller).status == 404
-    site.close()
+        assert harness.call("POST", "/volumes", body, who=caller).status == 404
+    harness.close()

@@ -180,7 +180,7 @@ EGRESS_NAT = """add table ip nat; add chain ip nat out { type nat hook postrouti
 add rule ip nat out ip saddr 203.0.113.0/24 masquerade"""
 
 
-class Site:
+class Harness:
     """Both hosts and all guests, with their addresses configured."""
 
     def __init__(self, lab: Lab) -> None:
@@ -195,7 +195,7 @@ class Site:
         )
         run(*command_in_namespace(self.hosts["one"].machine, "nft", EGRESS_NAT))
         for name, host in self.hosts.items():
-            assert not host.want(desired_state(name)).faults
+            assert not host.set_desired_state(desired_state(name)).faults
         self.guests = {
             port.id: lab.guest(self.hosts[port.host], f"g{port.id[3]}", port.id, port.mac)
             for port in PORTS
@@ -220,10 +220,10 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harness]:
     """Yield one lab for all tests."""
     with laboratory(tmp_path_factory.mktemp("lab")) as lab:
-        yield Site(lab)
+        yield Harness(lab)
 
 
 def open_udp_socket(guest: Guest, family: int, address: str, port: int) -> socket.socket:
@@ -268,11 +268,11 @@ def vxlan_arp_request(target: str) -> bytes:
     return struct.pack("!II", 0x08000000, SHARED_VNI << 8) + frame
 
 
-def test_fragment_flood_does_not_block_other_guests(site: Site) -> None:
+def test_fragment_flood_does_not_block_other_guests(harness: Harness) -> None:
     """All guests share one reassembly queue, in which first fragments wait for the rest."""
-    attacker, victim = site.guests[ATTACKER], site.guests[VICTIM]
+    attacker, victim = harness.guests[ATTACKER], harness.guests[VICTIM]
     for port in (VICTIM, NEIGHBOUR):
-        site.guests[port]("ip", "link", "set", "eth0", "mtu", "1400")
+        harness.guests[port]("ip", "link", "set", "eth0", "mtu", "1400")
     raw = call_in_namespace(attacker.name, lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW))
     with raw:
         raw.bind(("eth0", 0))
@@ -287,12 +287,12 @@ def test_fragment_flood_does_not_block_other_guests(site: Site) -> None:
         assert victim.pings(IPV4[NEIGHBOUR], "-s", "4000")
 
 
-def test_mac_flood_does_not_fill_host_tables(site: Site) -> None:
+def test_mac_flood_does_not_fill_host_tables(harness: Harness) -> None:
     """Every host's bridges and tunnels keep a learned MAC for minutes.
 
     The guest's real MAC keeps working.
     """
-    attacker, namespaces = site.guests[ATTACKER], [host.space for host in site.hosts.values()]
+    attacker, namespaces = harness.guests[ATTACKER], [host.space for host in harness.hosts.values()]
 
     def learned() -> int:
         return max(
@@ -315,28 +315,28 @@ def test_mac_flood_does_not_fill_host_tables(site: Site) -> None:
 
 
 @pytest.mark.parametrize("address", [EXTERNAL_GATEWAY, *TUNNELS.values()])
-def test_guest_cannot_inject_into_vxlan_tunnel(site: Site, address: str) -> None:
+def test_guest_cannot_inject_into_vxlan_tunnel(harness: Harness, address: str) -> None:
     """Injection fails at the external gateway, the local node and, via NAT, other nodes.
 
     Tunnel packets from a real node still arrive.
     """
     port = REMOTE if address == TUNNELS["two"] else VICTIM
-    out = open_udp_socket(site.guests[ATTACKER], socket.AF_INET, IPV4[ATTACKER], 0)
-    with out, open_raw_socket(site.guests[port]) as listener:
+    out = open_udp_socket(harness.guests[ATTACKER], socket.AF_INET, IPV4[ATTACKER], 0)
+    with out, open_raw_socket(harness.guests[port]) as listener:
         for _ in range(3):
             out.sendto(vxlan_arp_request(IPV4[port]), (address, VXLAN_PORT))
         assert not receives_frame_from(listener, octets(FORGED_MAC))
     node = call_in_namespace(
-        site.hosts["two"].machine, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+        harness.hosts["two"].machine, lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     )
-    with node, open_raw_socket(site.guests[VICTIM]) as listener:
+    with node, open_raw_socket(harness.guests[VICTIM]) as listener:
         node.sendto(vxlan_arp_request(IPV4[VICTIM]), (TUNNELS["one"], VXLAN_PORT))
         assert receives_frame_from(listener, octets(FORGED_MAC))
 
 
-def test_guests_cannot_reach_node_daemons(site: Site) -> None:
+def test_guests_cannot_reach_node_daemons(harness: Harness) -> None:
     """Daemon ports are blocked on all host addresses, but other services are reachable."""
-    machine, attacker = site.hosts["one"].machine, site.guests[ATTACKER]
+    machine, attacker = harness.hosts["one"].machine, harness.guests[ATTACKER]
     for port, reachable in ((NODE_PORT, False), (NODE_PORT + 1, False), (80, True)):
         with call_in_namespace(machine, lambda port=port: socket.create_server(("", port))):  # type: ignore[misc]
             assert [
@@ -344,13 +344,13 @@ def test_guests_cannot_reach_node_daemons(site: Site) -> None:
             ] == [reachable] * 2
 
 
-def test_spoofed_address_does_not_reveal_metadata(site: Site) -> None:
+def test_spoofed_address_does_not_reveal_metadata(harness: Harness) -> None:
     """Spoofing fails through a router, without port security and with an allowed pair.
 
     Each guest still gets its own metadata, through the router or the DHCP port.
     """
     for port in (ATTACKER, UNSECURED, REMOTE, VICTIM):
-        guest = site.guests[port]
+        guest = harness.guests[port]
         assert f"/compute/metadata/{port}/" in guest(
             "curl", "-s", "-m", "5", "--interface", IPV4[port], METADATA
         )
@@ -362,12 +362,12 @@ def test_spoofed_address_does_not_reveal_metadata(site: Site) -> None:
 
 
 @pytest.mark.parametrize("family", [socket.AF_INET, socket.AF_INET6])
-def test_router_drops_spoofed_neighbour_address(site: Site, family: int) -> None:
+def test_router_drops_spoofed_neighbour_address(harness: Harness, family: int) -> None:
     """A security group that allows one neighbour is not bypassed by a crafted route."""
     addresses = IPV4 if family == socket.AF_INET else IPV6
-    with open_udp_socket(site.guests[LOG_SERVER], family, addresses[LOG_SERVER], 514) as inbox:
+    with open_udp_socket(harness.guests[LOG_SERVER], family, addresses[LOG_SERVER], 514) as inbox:
         for port, arrives in ((VICTIM, True), (ATTACKER, False)):
-            with open_udp_socket(site.guests[port], family, addresses[VICTIM], 0) as out:
+            with open_udp_socket(harness.guests[port], family, addresses[VICTIM], 0) as out:
                 for _ in range(3):
                     out.sendto(port.encode(), (addresses[LOG_SERVER], 514))
             if arrives:
@@ -378,10 +378,12 @@ def test_router_drops_spoofed_neighbour_address(site: Site, family: int) -> None
                     inbox.recv(99)
 
 
-def test_foreign_router_does_not_advertise_on_shared_network(site: Site) -> None:
+def test_foreign_router_does_not_advertise_on_shared_network(harness: Harness) -> None:
     """The router lacks the gateway address there, so it advertises only on its own network."""
-    until(lambda: "via fe80::" in site.guests[ATTACKER]("ip", "-6", "route", "show", "default"), 20)
-    assert "via" not in site.guests[VICTIM]("ip", "-6", "route", "show", "default")
+    until(
+        lambda: "via fe80::" in harness.guests[ATTACKER]("ip", "-6", "route", "show", "default"), 20
+    )
+    assert "via" not in harness.guests[VICTIM]("ip", "-6", "route", "show", "default")
 
 
 def fragmented_datagram(port: int) -> tuple[bytes, bytes]:
@@ -407,7 +409,7 @@ def fragmented_datagram(port: int) -> tuple[bytes, bytes]:
     return frame(padded, 0, 1), frame(datagram, 8, 0)
 
 
-def test_guests_cannot_send_dhcp_replies_to_neighbours(site: Site) -> None:
+def test_guests_cannot_send_dhcp_replies_to_neighbours(harness: Harness) -> None:
     """This holds for any source port, on the same network and from behind a router."""
     attempts = (
         (NEIGHBOUR, socket.AF_INET, 6767, 68),
@@ -417,47 +419,48 @@ def test_guests_cannot_send_dhcp_replies_to_neighbours(site: Site) -> None:
     )
     for port, family, source, target in attempts:
         addresses = IPV4 if family == socket.AF_INET else IPV6
-        client = open_udp_socket(site.guests[VICTIM], family, addresses[VICTIM], target)
-        with client, open_udp_socket(site.guests[port], family, addresses[port], source) as out:
+        client = open_udp_socket(harness.guests[VICTIM], family, addresses[VICTIM], target)
+        with client, open_udp_socket(harness.guests[port], family, addresses[port], source) as out:
             for _ in range(3):
                 out.sendto(b"an offer", (addresses[VICTIM], target))
             with pytest.raises(TimeoutError):
                 client.recv(99)
-    with open_udp_socket(site.guests[VICTIM], socket.AF_INET6, IPV6[VICTIM], 546) as client:
-        with open_raw_socket(site.guests[NEIGHBOUR]) as raw:
+    with open_udp_socket(harness.guests[VICTIM], socket.AF_INET6, IPV6[VICTIM], 546) as client:
+        with open_raw_socket(harness.guests[NEIGHBOUR]) as raw:
             for frame in fragmented_datagram(546):
                 raw.send(frame)
         with pytest.raises(TimeoutError):
             client.recv(99)
 
 
-def test_dns_name_of_neighbour_cannot_be_taken_over(site: Site) -> None:
+def test_dns_name_of_neighbour_cannot_be_taken_over(harness: Harness) -> None:
     """Two servers have the same name, and it resolves to the one that had it first."""
-    lookup = site.guests[LOG_SERVER](
+    lookup = harness.guests[LOG_SERVER](
         "busybox", "nslookup", "db.openstacklocal", "10.0.1.2", check=False
     )
     assert IPV4[VICTIM] in lookup
     assert IPV4[NEIGHBOUR] not in lookup
 
 
-def test_slow_metadata_requests_do_not_block_other_guests(site: Site) -> None:
+def test_slow_metadata_requests_do_not_block_other_guests(harness: Harness) -> None:
     """Unfinished requests use only their own guest's slots, and time out eventually."""
     connections = []
     for port in (UNSECURED, NEIGHBOUR, LOG_SERVER):
         for _ in range(4):
             connection = call_in_namespace(
-                site.guests[port].name, lambda: socket.create_connection(("169.254.169.254", 80), 5)
+                harness.guests[port].name,
+                lambda: socket.create_connection(("169.254.169.254", 80), 5),
             )
             connection.sendall(
                 b"POST /openstack/latest/password HTTP/1.1\r\nHost: m\r\nContent-Length: 9\r\n\r\nx"
             )
             connections.append(connection)
     curl = ("curl", "-s", "-m", "3", "-o", "/dev/null", "-w", "%{http_code}", METADATA)
-    assert site.guests[UNSECURED](*curl) == "503"
+    assert harness.guests[UNSECURED](*curl) == "503"
     threads = []
     codes: list[str] = []
     for _ in range(4):
-        threads.append(threading.Thread(target=lambda: codes.append(site.guests[VICTIM](*curl))))
+        threads.append(threading.Thread(target=lambda: codes.append(harness.guests[VICTIM](*curl))))
         threads[-1].start()
     for thread in threads:
         thread.join()
@@ -468,9 +471,9 @@ def test_slow_metadata_requests_do_not_block_other_guests(site: Site) -> None:
         connection.close()
 
 
-def test_out_of_window_segment_does_not_reset_connection(site: Site) -> None:
+def test_out_of_window_segment_does_not_reset_connection(harness: Harness) -> None:
     """The router must drop the segment, because its own RST would end the connection."""
-    machine, attacker = site.hosts["one"].machine, site.guests[ATTACKER]
+    machine, attacker = harness.hosts["one"].machine, harness.guests[ATTACKER]
     with call_in_namespace(
         machine, lambda: socket.create_server((EXTERNAL_GATEWAY, 8000))
     ) as listener:

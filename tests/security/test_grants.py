@@ -19,16 +19,16 @@ SHARE = "/messaging/v2/queues/q/share"
 
 
 def disable(scene: Scene, kind: str, resource_id: str) -> None:
-    scene.site.admin("PATCH", f"{kind}s/{resource_id}", {kind: {"enabled": False}})
+    scene.harness.admin("PATCH", f"{kind}s/{resource_id}", {kind: {"enabled": False}})
 
 
 def demote(scene: Scene) -> None:
-    scene.site.admin("DELETE", scene.site.assignment(scene.project, scene.user, "member"))
+    scene.harness.admin("DELETE", scene.harness.assignment(scene.project, scene.user, "member"))
 
 
 EVENTS: dict[str, tuple[int, Callable[[Scene], object]]] = {
-    "expiry": (EXPIRY, lambda scene: scene.site.env.advance(601)),
-    "deleted user": (USER, lambda scene: scene.site.admin("DELETE", f"users/{scene.user}")),
+    "expiry": (EXPIRY, lambda scene: scene.harness.env.advance(601)),
+    "deleted user": (USER, lambda scene: scene.harness.admin("DELETE", f"users/{scene.user}")),
     "disabled user": (USER, lambda scene: disable(scene, "user", scene.user)),
     "disabled domain of the user": (USER, lambda s: disable(s, "domain", s.user_domain)),
     "removed role": (USER, demote),
@@ -39,17 +39,17 @@ QUICK = "expiry", "deleted user", "disabled project"
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tenants]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Tenants]:
     tenants = Tenants(tmp_path_factory.mktemp("grants"))
     yield tenants
     tenants.close()
 
 
 @pytest.fixture
-def scene(site: Tenants, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
+def scene(harness: Tenants, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
     monkeypatch.setattr(jump_safe_clock, "JUMP_CONFIRM_S", 0)  # The tests advance the clock.
-    webhook = Webhook(site.loop)
-    yield Scene(site, webhook)
+    webhook = Webhook(harness.loop)
+    yield Scene(harness, webhook)
     webhook.close()
 
 
@@ -76,24 +76,24 @@ def test_grants_survive_a_password_change_and_resume_with_their_user(scene: Scen
     names = "Zaqar signed URL", "Zaqar subscription", "SNS subscription", "Spark job key"
     probes = [GRANTS[name](scene) for name in names]
     for change, works in (({"password": "another one"}, True), ({"enabled": False}, False)):
-        scene.site.admin("PATCH", f"users/{scene.user}", {"user": change})
+        scene.harness.admin("PATCH", f"users/{scene.user}", {"user": change})
         assert [probe() for probe in probes] == [works] * len(names)
-    scene.site.admin("PATCH", f"users/{scene.user}", {"user": {"enabled": True}})
-    scene.site.env.advance(2)  # A rejection is cached for a second.
+    scene.harness.admin("PATCH", f"users/{scene.user}", {"user": {"enabled": True}})
+    scene.harness.env.advance(2)  # A rejection is cached for a second.
     assert all(probe() for probe in probes)
 
 
 def test_grants_of_an_application_credential_end_with_it(scene: Scene) -> None:
-    site, path = scene.site, f"/identity/v3/users/{scene.user}/application_credentials"
+    harness, path = scene.harness, f"/identity/v3/users/{scene.user}/application_credentials"
     body = {"application_credential": {"name": "a", "expires_at": scene.end}}
     created = scene.ok("POST", path, body)["application_credential"]
-    token = site.log_in(
+    token = harness.log_in(
         "application_credential", {name: created[name] for name in ("id", "secret")}
     )
-    shared = site.ok(token, "POST", SHARE, {})
+    shared = harness.ok(token, "POST", SHARE, {})
     assert parse_time(shared["expires"]) == parse_time(scene.end)
     subscriptions = "/messaging/v2/queues/q/subscriptions"
-    site.ok(token, "POST", subscriptions, {"subscriber": "https://example.com/", "ttl": 10**9})
+    harness.ok(token, "POST", subscriptions, {"subscriber": "https://example.com/", "ttl": 10**9})
     assert scene.ok("GET", subscriptions)["subscriptions"][0]["ttl"] < 1000
     request = "GET", "/messaging/v2/queues/q/messages", None, url_headers(shared)
     assert scene.works(*request)
@@ -102,14 +102,14 @@ def test_grants_of_an_application_credential_end_with_it(scene: Scene) -> None:
 
 
 def test_signed_url_has_a_maximum_lifetime_and_an_unforgeable_issuer(scene: Scene) -> None:
-    site = scene.site
-    too_late = format_seconds(site.env.wall_us() + 367 * 86_400_000_000)
+    harness = scene.harness
+    too_late = format_seconds(harness.env.wall_us() + 367 * 86_400_000_000)
     assert (
         "366 days"
-        in site.call(scene.token, "POST", SHARE, {"expires": too_late}).body["description"]
+        in harness.call(scene.token, "POST", SHARE, {"expires": too_late}).body["description"]
     )
     own = scene.share("q", "messages", methods=("GET",))
-    colleague = site.ok(site.user(scene.project)[1], "POST", SHARE, {"expires": scene.end})
+    colleague = harness.ok(harness.user(scene.project)[1], "POST", SHARE, {"expires": scene.end})
     code = own["signature"][:64]
     for signature in (code, code + colleague["signature"][64:], code + "!"):
         headers = url_headers(own | {"signature": signature})
@@ -118,41 +118,41 @@ def test_signed_url_has_a_maximum_lifetime_and_an_unforgeable_issuer(scene: Scen
 
 def test_grants_from_before_the_upgrade(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(scene.site.store.authenticator, "_is_format_active", lambda _: False)
+        patch.setattr(scene.harness.store.authenticator, "_is_format_active", lambda _: False)
         url, subscription = (
             GRANTS[name](scene) for name in ("Zaqar signed URL", "SNS subscription")
         )
         assert url()
     assert not url()
-    scene.site.admin("DELETE", f"users/{scene.user}")
+    scene.harness.admin("DELETE", f"users/{scene.user}")
     assert subscription()
     disable(scene, "project", scene.project)
     assert not subscription()
 
 
 def test_member_takes_over_the_subscriptions_of_a_deleted_user(scene: Scene) -> None:
-    site, (topic, url, confirmation) = scene.site, scene.subscribe("t")
-    site.ok("", "GET", confirmation)
+    harness, (topic, url, confirmation) = scene.harness, scene.subscribe("t")
+    harness.ok("", "GET", confirmation)
     path, body = "/messaging/v2/queues/q", {"subscriber": f"{url}/zaqar"}
     scene.ok("POST", f"{path}/subscriptions", body)
-    site.admin("DELETE", f"users/{scene.user}")
-    token = site.user(scene.project)[1]
-    site.sns(token, "Subscribe", TopicArn=topic, Protocol="https", Endpoint=url)
-    site.ok(token, "POST", f"{path}/subscriptions", body)
+    harness.admin("DELETE", f"users/{scene.user}")
+    token = harness.user(scene.project)[1]
+    harness.sns(token, "Subscribe", TopicArn=topic, Protocol="https", Endpoint=url)
+    harness.ok(token, "POST", f"{path}/subscriptions", body)
     scene.publish(topic)
-    site.ok(token, "POST", f"{path}/messages", {"messages": [{"body": "m"}]})
-    assert [len(site.deliveries_to(target)) for target in (url, f"{url}/zaqar")] == [1, 1]
+    harness.ok(token, "POST", f"{path}/messages", {"messages": [{"body": "m"}]})
+    assert [len(harness.deliveries_to(target)) for target in (url, f"{url}/zaqar")] == [1, 1]
 
 
 def test_links_in_notifications_ignore_the_host_header(scene: Scene) -> None:
-    site, url = scene.site, "https://example.com/host"
-    topic = site.sns(scene.token, "CreateTopic", Name="t")["TopicArn"]
+    harness, url = scene.harness, "https://example.com/host"
+    topic = harness.sns(scene.token, "CreateTopic", Name="t")["TopicArn"]
     forged = {"Host": "elsewhere.example", "X-Forwarded-Host": "elsewhere.example"}
-    site.sns(scene.token, "Subscribe", forged, TopicArn=topic, Protocol="https", Endpoint=url)
-    (confirmation,) = site.deliveries_to(url)
-    site.sns("", "ConfirmSubscription", forged, TopicArn=topic, Token=confirmation["Token"])
-    site.sns(scene.token, "Publish", forged, TopicArn=topic, Message="m")
-    (notification,) = site.deliveries_to(url)
+    harness.sns(scene.token, "Subscribe", forged, TopicArn=topic, Protocol="https", Endpoint=url)
+    (confirmation,) = harness.deliveries_to(url)
+    harness.sns("", "ConfirmSubscription", forged, TopicArn=topic, Token=confirmation["Token"])
+    harness.sns(scene.token, "Publish", forged, TopicArn=topic, Message="m")
+    (notification,) = harness.deliveries_to(url)
     links = (
         confirmation["SubscribeURL"],
         notification["SigningCertURL"],
@@ -160,5 +160,5 @@ def test_links_in_notifications_ignore_the_host_header(scene: Scene) -> None:
     )
     assert all(link.startswith("http://cloud.test:8080/") for link in links)
     assert "elsewhere" not in str(
-        list(site.queues.service.project(scene.project).log.state.subscriptions.values())
+        list(harness.queues.service.project(scene.project).log.state.subscriptions.values())
     )

@@ -31,7 +31,7 @@ DATA = b"payroll ".ljust(4096, b".")
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[ImageHarness]:
+def harness(tmp_path: Path) -> Iterator[ImageHarness]:
     harness = ImageHarness(tmp_path)
     yield harness
     harness.close()
@@ -44,102 +44,102 @@ def blocks(tmp_path: Path) -> Iterator[BlockStorageHarness]:
     harness.close()
 
 
-def write_volume(site: ImageHarness, volume_id: str) -> None:
+def write_volume(harness: ImageHarness, volume_id: str) -> None:
     """Write test data to a volume as its guest would."""
 
     async def work() -> None:
-        disk = await site.volumes.attach(volume_id, "guest")
+        disk = await harness.volumes.attach(volume_id, "guest")
         await disk.write(0, DATA)
         await disk.close()
 
-    site.run(work())
+    harness.run(work())
 
 
-def read_volume(site: ImageHarness, volume_id: str) -> bytes:
+def read_volume(harness: ImageHarness, volume_id: str) -> bytes:
     async def work() -> bytes:
-        return bytes(await (await site.volumes.view(volume_id)).read(0, len(DATA)))
+        return bytes(await (await harness.volumes.view(volume_id)).read(0, len(DATA)))
 
-    data: bytes = site.run(work())
+    data: bytes = harness.run(work())
     return data
 
 
 @pytest.mark.parametrize("how", ["upload", "stage", "delete", "location"])
-def test_image_with_volume_id_does_not_affect_the_volume(site: ImageHarness, how: str) -> None:
+def test_image_with_volume_id_does_not_affect_the_volume(harness: ImageHarness, how: str) -> None:
     """Knowing a volume's ID must not allow replacing or deleting its data."""
-    site.run(site.volumes.create(VICTIM, MIB))
-    write_volume(site, VICTIM)
-    site.image(id=VICTIM)
+    harness.run(harness.volumes.create(VICTIM, MIB))
+    write_volume(harness, VICTIM)
+    harness.image(id=VICTIM)
     if how == "upload":
-        assert site.upload(VICTIM, b"evil" * 1024).status == 204
+        assert harness.upload(VICTIM, b"evil" * 1024).status == 204
     elif how == "stage":
-        assert site.stage(VICTIM, b"evil" * 1024).status == 204
+        assert harness.stage(VICTIM, b"evil" * 1024).status == 204
     elif how == "location":
-        site.run(site.volumes.create("other", MIB))
-        site.run(site.volumes.snapshot("other", "snap"))
+        harness.run(harness.volumes.create("other", MIB))
+        harness.run(harness.volumes.snapshot("other", "snap"))
         body = {"url": "ringstack://other/snap"}
         path = f"/v2/images/{VICTIM}/locations"
-        assert site.call("POST", path, body, who="service").status == 202
-    site.run_until_idle()
-    assert read_volume(site, VICTIM) == DATA
-    assert site.call("DELETE", f"/v2/images/{VICTIM}").status == 204
-    site.run_until_idle()
-    assert read_volume(site, VICTIM) == DATA
+        assert harness.call("POST", path, body, who="service").status == 202
+    harness.run_until_idle()
+    assert read_volume(harness, VICTIM) == DATA
+    assert harness.call("DELETE", f"/v2/images/{VICTIM}").status == 204
+    harness.run_until_idle()
+    assert read_volume(harness, VICTIM) == DATA
 
 
 def test_staged_image_with_volume_id_does_not_read_the_volume(
-    site: ImageHarness,
+    harness: ImageHarness,
 ) -> None:
     """Zeros staged before the guest writes are still zeros when they are imported."""
-    site.run(site.volumes.create(VICTIM, MIB))
-    site.image(id=VICTIM)
-    assert site.stage(VICTIM, bytes(MIB)).status == 204
-    write_volume(site, VICTIM)
+    harness.run(harness.volumes.create(VICTIM, MIB))
+    harness.image(id=VICTIM)
+    assert harness.stage(VICTIM, bytes(MIB)).status == 204
+    write_volume(harness, VICTIM)
     body = {"method": {"name": "glance-direct"}}
-    assert site.call("POST", f"/v2/images/{VICTIM}/import", body).status == 202
-    site.run_until_idle()
-    assert site.call("GET", f"/v2/images/{VICTIM}/file").raw == bytes(MIB)
+    assert harness.call("POST", f"/v2/images/{VICTIM}/import", body).status == 202
+    harness.run_until_idle()
+    assert harness.call("GET", f"/v2/images/{VICTIM}/file").raw == bytes(MIB)
 
 
-def test_id_of_deleted_image_is_never_reused(site: ImageHarness) -> None:
+def test_id_of_deleted_image_is_never_reused(harness: ImageHarness) -> None:
     """Templates name images by ID and must not boot another tenant's data (OSSN-0075)."""
-    image = site.image(DATA)["id"]
-    assert site.call("DELETE", f"/v2/images/{image}").status == 204
+    image = harness.image(DATA)["id"]
+    assert harness.call("DELETE", f"/v2/images/{image}").status == 204
     for _ in ("while its bytes go", "when they have gone"):
         for spelling in (image, image.upper()):
-            response = site.call("POST", "/v2/images", {"id": spelling}, who="member@other")
+            response = harness.call("POST", "/v2/images", {"id": spelling}, who="member@other")
             assert response.status == 409, response
-        site.run_until_idle()
-        site.env.advance(365 * 86400)
+        harness.run_until_idle()
+        harness.env.advance(365 * 86400)
 
 
-def test_lookup_by_id_ignores_images_named_like_the_id(site: ImageHarness) -> None:
+def test_lookup_by_id_ignores_images_named_like_the_id(harness: ImageHarness) -> None:
     """A deleted image's ID must not resolve to an image that uses it as a name."""
-    image = site.image(DATA)["id"]
-    assert site.call("DELETE", f"/v2/images/{image}").status == 204
+    image = harness.image(DATA)["id"]
+    assert harness.call("DELETE", f"/v2/images/{image}").status == 204
     for spelling in (image, image.upper()):
-        site.image(DATA, name=spelling, visibility="public", who="admin")
+        harness.image(DATA, name=spelling, visibility="public", who="admin")
 
         async def look_up_image(reference: str = spelling) -> None:
-            async with site.database.read() as db:
-                await ImageAPI(site.library).image(db, site.context("member"), reference)
+            async with harness.database.read() as db:
+                await ImageAPI(harness.library).image(db, harness.context("member"), reference)
 
         with pytest.raises(NotFound):
-            site.run(look_up_image())
+            harness.run(look_up_image())
 
 
-def test_each_upload_attempt_uses_a_new_volume(site: ImageHarness) -> None:
+def test_each_upload_attempt_uses_a_new_volume(harness: ImageHarness) -> None:
     """After a rejected and an abandoned upload, only the last attempt's volume remains."""
-    image = site.image()["id"]
-    assert site.upload(image, b"QFI\xfb" + bytes(MIB)).status == 415
-    assert site.volume_of(image) == ""
+    image = harness.image()["id"]
+    assert harness.upload(image, b"QFI\xfb" + bytes(MIB)).status == 415
+    assert harness.volume_of(image) == ""
 
-    site.start_stalled_upload(image, b"half")
-    abandoned_volume = site.volume_of(image)
-    site.start()
-    site.run_until_idle()
-    assert site.upload(image, DATA).status == 204
-    assert site.volume_of(image) not in {"", abandoned_volume}
-    assert set(site.volumes._volumes) == {site.volume_of(image)}  # type: ignore[attr-defined]
+    harness.start_stalled_upload(image, b"half")
+    abandoned_volume = harness.volume_of(image)
+    harness.start()
+    harness.run_until_idle()
+    assert harness.upload(image, DATA).status == 204
+    assert harness.volume_of(image) not in {"", abandoned_volume}
+    assert set(harness.volumes._volumes) == {harness.volume_of(image)}  # type: ignore[attr-defined]
 
 
 def test_migration_keeps_image_volumes_except_for_queued_images(tmp_path: Path) -> None:
@@ -180,7 +180,7 @@ def test_volume_metadata_cannot_choose_image_id(
     blocks: BlockStorageHarness,
 ) -> None:
     """The attacker sets `id` with `os-set_image_metadata` and uploads the volume."""
-    volume = blocks.make("volume", size=1)["id"]
+    volume = blocks.create("volume", size=1)["id"]
     path = f"/volumes/{volume}/action"
     planted = {"id": VICTIM, "owner": "e" * 32, "os_distro": "debian"}
     assert blocks.call("POST", path, {"os-set_image_metadata": {"metadata": planted}}).status == 200
@@ -193,24 +193,26 @@ def test_volume_metadata_cannot_choose_image_id(
     assert row["id"] != VICTIM
 
 
-def test_policy_override_defines_image_administrators(site: ImageHarness) -> None:
+def test_policy_override_defines_image_administrators(harness: ImageHarness) -> None:
     """With a custom `context_is_admin`, the new role has full access and `admin` none."""
-    (site.directory / "image.yaml").write_text('context_is_admin: "role:cloud_admin"\n')
-    image = site.image(DATA, visibility="private")["id"]
+    (harness.directory / "image.yaml").write_text('context_is_admin: "role:cloud_admin"\n')
+    image = harness.image(DATA, visibility="private")["id"]
     path = f"/v2/images/{image}"
     change_owner = {"op": "replace", "path": "/owner", "value": "e" * 32}
-    assert site.call("GET", path, who="admin").status == 404
-    assert site.call("GET", "/v2/images", who="admin").body["images"] == []
-    assert site.patch(image, change_owner, who="admin@demo").status == 403
-    site.run(site.volumes.create("disk", MIB))
-    site.run(site.volumes.snapshot("disk", "snap"))
-    second_image = site.image()["id"]
+    assert harness.call("GET", path, who="admin").status == 404
+    assert harness.call("GET", "/v2/images", who="admin").body["images"] == []
+    assert harness.patch(image, change_owner, who="admin@demo").status == 403
+    harness.run(harness.volumes.create("disk", MIB))
+    harness.run(harness.volumes.snapshot("disk", "snap"))
+    second_image = harness.image()["id"]
     location = {"url": "ringstack://disk/snap"}
-    response = site.call("POST", f"/v2/images/{second_image}/locations", location, who="admin@demo")
+    response = harness.call(
+        "POST", f"/v2/images/{second_image}/locations", location, who="admin@demo"
+    )
     assert response.status == 403
-    assert site.call("GET", path, who="cloud_admin@admin").status == 200
-    assert len(site.call("GET", "/v2/images", who="cloud_admin@admin").body["images"]) == 2
+    assert harness.call("GET", path, who="cloud_admin@admin").status == 200
+    assert len(harness.call("GET", "/v2/images", who="cloud_admin@admin").body["images"]) == 2
     # Services keep their access to all projects' images.
     for suffix in ("", "/file", "/locations"):
-        assert site.call("GET", path + suffix, who="service").status == 200
-    assert site.patch(image, change_owner, who="cloud_admin@admin").status == 200
+        assert harness.call("GET", path + suffix, who="service").status == 200
+    assert harness.patch(image, change_owner, who="cloud_admin@admin").status == 200

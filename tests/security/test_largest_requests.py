@@ -30,7 +30,7 @@ THROTTLED = {400, 403, 429, 503}  # The statuses with which the APIs limit a pro
 SLOW_STEP = re.compile(r"blocked the event loop for ([0-9.]+) s")
 
 
-class Site(NamedTuple):
+class Harness(NamedTuple):
     """A cloud, and the prepared requests of the project that measures its latency."""
 
     admin: Tenant
@@ -57,9 +57,9 @@ class Latency(NamedTuple):
 
 
 @pytest.fixture(scope="module", params=DEFAULT_BACKENDS)
-def site(
+def harness(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Site]:
+) -> Iterator[Harness]:
     cloud = RunningCloud(tmp_path_factory.mktemp("cloud") / "data")
     if request.param == "sqlite":
         cloud.up()
@@ -88,14 +88,14 @@ def site(
         serving = [
             row for row in cloud.processes() if re.match("apid|proxy|queued|meterd", row["name"])
         ]
-        yield Site(admin, reads, writes, [psutil.Process(row["pid"]) for row in serving])
+        yield Harness(admin, reads, writes, [psutil.Process(row["pid"]) for row in serving])
     finally:
         cloud.end()
 
 
-def measure(site: Site, probes: list[Send], is_over: threading.Event) -> Latency:
+def measure(harness: Harness, probes: list[Send], is_over: threading.Event) -> Latency:
     """Repeat the probes until `is_over` is set, and return the longest waits."""
-    clocks, worst = (load_clock.now_s, time.monotonic, site.cpu_s), Latency()
+    clocks, worst = (load_clock.now_s, time.monotonic, harness.cpu_s), Latency()
     while True:
         for probe in probes:
             starts_s = [clock() for clock in clocks]
@@ -106,19 +106,25 @@ def measure(site: Site, probes: list[Send], is_over: threading.Event) -> Latency
             return worst
 
 
-def run_beside_probes(site: Site, label: str, request: Send, copies: int) -> set[int]:
+def run_beside_probes(harness: Harness, label: str, request: Send, copies: int) -> set[int]:
     """Send concurrent copies of a request, check the probes' latency, and return the statuses."""
-    is_over, earlier_steps, start_cpu_s = threading.Event(), len(site.slow_steps_s()), site.cpu_s()
+    is_over, earlier_steps, start_cpu_s = (
+        threading.Event(),
+        len(harness.slow_steps_s()),
+        harness.cpu_s(),
+    )
     with ThreadPoolExecutor(copies + 2) as pool:
-        probing = [pool.submit(measure, site, each, is_over) for each in (site.reads, site.writes)]
+        probing = [
+            pool.submit(measure, harness, each, is_over) for each in (harness.reads, harness.writes)
+        ]
         try:
             statuses = set(pool.map(lambda _: request(), range(copies)))
         finally:
             is_over.set()
     read, write = (future.result() for future in probing)
-    step_s = max(site.slow_steps_s()[earlier_steps:], default=0.0)
+    step_s = max(harness.slow_steps_s()[earlier_steps:], default=0.0)
     report = (
-        f"{label} x{copies}: {sorted(statuses)}, CPU {site.cpu_s() - start_cpu_s:.1f} s, "
+        f"{label} x{copies}: {sorted(statuses)}, CPU {harness.cpu_s() - start_cpu_s:.1f} s, "
         f"step {step_s:.2f} s, read {read.elapsed_s:.2f} s (CPU {read.cpu_s:.2f}), "
         f"write {write.elapsed_s:.2f} s (CPU {write.cpu_s:.2f})"
     )
@@ -134,10 +140,10 @@ def test_every_service_has_a_row() -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: f"{row.service}-{row.prepare.__name__}")
-def test_largest_request_does_not_delay_another_project(site: Site, row: Row) -> None:
-    tenant = site.admin.new_tenant()
+def test_largest_request_does_not_delay_another_project(harness: Harness, row: Row) -> None:
+    tenant = harness.admin.new_tenant()
     request, label = row.prepare(tenant), row.prepare.__name__
-    statuses = run_beside_probes(site, label, request, 1)
+    statuses = run_beside_probes(harness, label, request, 1)
     assert statuses <= set(row.statuses), tenant.last_reply
-    statuses = run_beside_probes(site, label, request, COPIES)
+    statuses = run_beside_probes(harness, label, request, COPIES)
     assert statuses <= {*row.statuses, *THROTTLED, 409}, tenant.last_reply

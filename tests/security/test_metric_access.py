@@ -55,15 +55,15 @@ ROWS: dict[tuple[str, str], Any] = {
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
     with contextlib.closing(TelemetryHarness(tmp_path_factory.mktemp("metric"))) as harness:
         yield harness
 
 
-def test_every_mutating_operation_has_a_row(site: TelemetryHarness) -> None:
+def test_every_mutating_operation_has_a_row(harness: TelemetryHarness) -> None:
     changing = {
         (route.method, route.path)
-        for route in routes_of(site.meterd)
+        for route in routes_of(harness.meterd)
         if route.method != "GET" and route.path not in READS and route.path != "/v1/resource/{type}"
     }
     assert changing == {
@@ -71,8 +71,10 @@ def test_every_mutating_operation_has_a_row(site: TelemetryHarness) -> None:
     }
 
 
-def test_readers_and_other_projects_cannot_change_resources(site: TelemetryHarness) -> None:
-    created = site.metric("POST", "/v1/resource/generic", {"id": "thing", "metrics": {"load": LOW}})
+def test_readers_and_other_projects_cannot_change_resources(harness: TelemetryHarness) -> None:
+    created = harness.metric(
+        "POST", "/v1/resource/generic", {"id": "thing", "metrics": {"load": LOW}}
+    )
     names = {"{metric_id}": created.body["metrics"]["load"], "{id}": created.body["id"]}
     names |= {"{type}": "generic", "{name}": "load", "{host}": "host1"}
 
@@ -85,18 +87,18 @@ def test_readers_and_other_projects_cannot_change_resources(site: TelemetryHarne
         body = filled(ROWS[method, path])
         for name, value in names.items():
             path = path.replace(name, value)
-        return site.metric(method, path, body, who=caller).status
+        return harness.metric(method, path, body, who=caller).status
 
     assert [
         (caller, *row) for row in ROWS for caller in BOTH if status_for(caller, *row) != 403
     ] == []
     query = {"=": {"project_id": PROJECTS["demo"]}}
-    assert site.metric("DELETE", "/v1/resource/generic", query, who=OTHER).body == {"deleted": 0}
-    assert site.metric("DELETE", "/v1/resource/generic", query, who=READER).status == 403
+    assert harness.metric("DELETE", "/v1/resource/generic", query, who=OTHER).body == {"deleted": 0}
+    assert harness.metric("DELETE", "/v1/resource/generic", query, who=READER).status == 403
 
 
-def test_reader_cannot_create_resources(site: TelemetryHarness) -> None:
+def test_reader_cannot_create_resources(harness: TelemetryHarness) -> None:
     for (method, path), body in CREATES.items():
         where = path.replace("{type}", "generic")
-        assert site.metric(method, where, body, who=READER).status == 403
-        assert site.metric(method, where, body, who=OTHER).status == 201
+        assert harness.metric(method, where, body, who=READER).status == 403
+        assert harness.metric(method, where, body, who=OTHER).status == 201

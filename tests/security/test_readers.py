@@ -29,7 +29,7 @@ TEMPLATE = {
 
 
 class Project(NamedTuple):
-    site: Tenants
+    harness: Tenants
     id: str
     member: str
     reader: str
@@ -37,22 +37,24 @@ class Project(NamedTuple):
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Project]:
-    site = Tenants(tmp_path_factory.mktemp("readers"))
-    project_id = site.create("project")
-    yield Project(site, project_id, site.user(project_id)[1], site.user(project_id, "reader")[1])
-    site.close()
+    harness = Tenants(tmp_path_factory.mktemp("readers"))
+    project_id = harness.create("project")
+    yield Project(
+        harness, project_id, harness.user(project_id)[1], harness.user(project_id, "reader")[1]
+    )
+    harness.close()
 
 
 @pytest.fixture(scope="module")
 def things(project: Project) -> dict[str, str]:
     """Create the resources that `reader.yaml` names."""
-    site, queue = project.site, "/messaging/v2/queues/q"
+    harness, queue = project.harness, "/messaging/v2/queues/q"
 
     def post(path: str, body: Any = None, headers: Any = None) -> Any:
-        return site.ok(project.member, "POST", path, body, headers)
+        return harness.ok(project.member, "POST", path, body, headers)
 
     messages = post(f"{queue}/messages", {"messages": [{"body": CANARY}] * 2})["resources"]
-    claim = site.call(project.member, "POST", f"{queue}/claims?limit=1", {}).headers["location"]
+    claim = harness.call(project.member, "POST", f"{queue}/claims?limit=1", {}).headers["location"]
     options = {"post_headers": {"Authorization": CANARY}}
     post(f"{queue}/subscriptions", {"subscriber": "https://example.com/", "options": options})
     signal = {"subscriber": f"https://example.com/signal/rsw1.{CANARY}"}
@@ -65,7 +67,7 @@ def things(project: Project) -> dict[str, str]:
         "entryPointArguments": [CANARY],
         "sparkSubmitParameters": CANARY,
     }
-    site.insert(
+    harness.insert(
         job_run,
         id="run",
         project_id=project.id,
@@ -73,7 +75,7 @@ def things(project: Project) -> dict[str, str]:
         state="FAILED",
         phase="done",
         details=CANARY,
-        updated_us=site.env.wall_us(),
+        updated_us=harness.env.wall_us(),
         settings={
             "executionRole": "role",
             "jobDriver": {"sparkSubmit": submit},
@@ -84,7 +86,9 @@ def things(project: Project) -> dict[str, str]:
     )
     secret = post(SECRETS, {"payload": CANARY, "payload_content_type": "text/plain"})["secret_ref"]
     private = post(SECRETS, {"name": CANARY})["secret_ref"][-36:]
-    site.ok(project.member, "PUT", f"{SECRETS}/{private}/acl", {"read": {"project-access": False}})
+    harness.ok(
+        project.member, "PUT", f"{SECRETS}/{private}/acl", {"read": {"project-access": False}}
+    )
     config = post(
         f"/orchestration/v1/{project.id}/software_configs", {"name": "c", "config": CANARY}
     )
@@ -95,7 +99,9 @@ def things(project: Project) -> dict[str, str]:
     )
     account = f"objects:/v1/AUTH_{project.id}"
     post(account, None, {"X-Account-Meta-Temp-URL-Key": CANARY})
-    site.ok(project.member, "PUT", f"{account}/c", None, {"X-Container-Meta-Temp-URL-Key": CANARY})
+    harness.ok(
+        project.member, "PUT", f"{account}/c", None, {"X-Container-Meta-Temp-URL-Key": CANARY}
+    )
     return {
         "project": project.id,
         "message": messages[0].rpartition("/")[2],
@@ -105,7 +111,7 @@ def things(project: Project) -> dict[str, str]:
         "secret": secret[-36:],
         "private_secret": private,
         "config": config["software_config"]["id"],
-        "stack": site.stack(project.member, project.id, TEMPLATE, files={"boot.sh": CANARY}),
+        "stack": harness.stack(project.member, project.id, TEMPLATE, files={"boot.sh": CANARY}),
     }
 
 
@@ -114,7 +120,7 @@ def test_reader_gets_no_secret(project: Project, things: dict[str, str], row: st
     method, target = PLACEHOLDER.sub(lambda match: things[match[1]], row).split()
 
     def has_secret(token: str) -> bool:
-        reply = project.site.call(token, method, target)
+        reply = project.harness.call(token, method, target)
         assert reply.status in {200, 204, 403}, reply
         return any(secret in str(reply) for secret in (CANARY, "ZZZZZZZZ"))
 
@@ -122,7 +128,7 @@ def test_reader_gets_no_secret(project: Project, things: dict[str, str], row: st
 
 
 def test_console_shows_a_reader_no_job_output(project: Project, things: dict[str, str]) -> None:
-    browser = ConsoleUser(project.site, "", "")
+    browser = ConsoleUser(project.harness, "", "")
     for browser.token, is_shown in ((project.member, True), (project.reader, False)):
         page = browser.get(f"/console/spark-job/{things['application']}/run")
         assert page.status == 200, page.text
@@ -130,35 +136,37 @@ def test_console_shows_a_reader_no_job_output(project: Project, things: dict[str
 
 
 def test_listed_arn_does_not_end_a_subscription(project: Project) -> None:
-    site, url = project.site, "https://example.com/sns"
-    topic = site.sns(project.member, "CreateTopic", Name="t")["TopicArn"]
-    site.sns(project.member, "Subscribe", TopicArn=topic, Protocol="https", Endpoint=url)
-    site.sns("", "ConfirmSubscription", TopicArn=topic, Token=site.deliveries_to(url)[0]["Token"])
-    (listed,) = site.sns(project.reader, "ListSubscriptions")["Subscriptions"]
+    harness, url = project.harness, "https://example.com/sns"
+    topic = harness.sns(project.member, "CreateTopic", Name="t")["TopicArn"]
+    harness.sns(project.member, "Subscribe", TopicArn=topic, Protocol="https", Endpoint=url)
+    harness.sns(
+        "", "ConfirmSubscription", TopicArn=topic, Token=harness.deliveries_to(url)[0]["Token"]
+    )
+    (listed,) = harness.sns(project.reader, "ListSubscriptions")["Subscriptions"]
     target = f"/sns/?Action=Unsubscribe&SubscriptionArn={listed['SubscriptionArn']}"
     for token, query in ((project.reader, ""), ("", ""), ("", "&Token=00")):
-        assert site.call(token, "GET", target + query).status == 403
-    assert site.sns(project.reader, "ListSubscriptions")["Subscriptions"] == [listed]
+        assert harness.call(token, "GET", target + query).status == 403
+    assert harness.sns(project.reader, "ListSubscriptions")["Subscriptions"] == [listed]
 
 
 def test_listed_subscription_hides_the_secret_of_a_signal_url(project: Project) -> None:
-    site, url = project.site, f"https://example.com/signal/rsw1.{CANARY}"
-    topic = site.sns(project.member, "CreateTopic", Name="signals")["TopicArn"]
-    site.sns(project.member, "Subscribe", TopicArn=topic, Protocol="https", Endpoint=url)
+    harness, url = project.harness, f"https://example.com/signal/rsw1.{CANARY}"
+    topic = harness.sns(project.member, "CreateTopic", Name="signals")["TopicArn"]
+    harness.sns(project.member, "Subscribe", TopicArn=topic, Protocol="https", Endpoint=url)
     for token, is_shown in ((project.member, True), (project.reader, False)):
         assert (
-            CANARY in str(site.sns(token, "ListSubscriptionsByTopic", TopicArn=topic))
+            CANARY in str(harness.sns(token, "ListSubscriptionsByTopic", TopicArn=topic))
         ) == is_shown
-    site.sns(project.member, "DeleteTopic", TopicArn=topic)
+    harness.sns(project.member, "DeleteTopic", TopicArn=topic)
 
 
 def test_read_acl_of_a_private_secret_allows_no_change(project: Project) -> None:
-    site, (user, token) = project.site, project.site.user(project.id)
-    path = f"{SECRETS}/{site.ok(project.member, 'POST', SECRETS, {})['secret_ref'][-36:]}"
-    site.ok(
+    harness, (user, token) = project.harness, project.harness.user(project.id)
+    path = f"{SECRETS}/{harness.ok(project.member, 'POST', SECRETS, {})['secret_ref'][-36:]}"
+    harness.ok(
         project.member, "PUT", f"{path}/acl", {"read": {"project-access": False, "users": [user]}}
     )
-    site.ok(token, "GET", path)
+    harness.ok(token, "GET", path)
     for request in (
         ("PUT", path, b"payload", {"Content-Type": "text/plain"}),
         ("PUT", f"{path}/metadata", {"metadata": {"a": "b"}}),
@@ -166,21 +174,21 @@ def test_read_acl_of_a_private_secret_allows_no_change(project: Project) -> None
         ("DELETE", f"{path}/acl"),
         ("DELETE", path),
     ):
-        assert site.call(token, *request).status == 403, request
+        assert harness.call(token, *request).status == 403, request
 
 
 def test_get_of_a_reader_allocates_no_network(project: Project) -> None:
-    site, admin = project.site, project.site.admin_token
+    harness, admin = project.harness, project.harness.admin_token
     network = {"name": "public", "router:external": True, "is_default": True}
-    site.ok(admin, "POST", "/network/v2.0/networks", {"network": network})
+    harness.ok(admin, "POST", "/network/v2.0/networks", {"network": network})
     pool = {"name": "p", "prefixes": ["10.0.0.0/16"], "default_prefixlen": 24}
-    site.ok(
+    harness.ok(
         admin,
         "POST",
         "/network/v2.0/subnetpools",
         {"subnetpool": pool | {"is_default": True, "shared": True}},
     )
     path = f"/network/v2.0/auto-allocated-topology/{project.id}"
-    site.ok(project.reader, "GET", f"{path}?fields=dry-run")
-    assert site.call(project.reader, "GET", path).status == 403
-    assert site.ok(project.member, "GET", path) == site.ok(project.reader, "GET", path)
+    harness.ok(project.reader, "GET", f"{path}?fields=dry-run")
+    assert harness.call(project.reader, "GET", path).status == 403
+    assert harness.ok(project.member, "GET", path) == harness.ok(project.reader, "GET", path)

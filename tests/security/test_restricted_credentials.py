@@ -21,43 +21,45 @@ LIST_SERVERS_RULE = {"service": "compute", "method": "GET", "path": "/v2.1/serve
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdentityHarness]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdentityHarness]:
     harness = IdentityHarness(tmp_path_factory.mktemp("identity"))
     yield harness
     harness.close()
 
 
-def admin_id(site: IdentityHarness) -> str:
-    return str(site.login("admin", ADMIN_PASSWORD).body["token"]["user"]["id"])
+def admin_id(harness: IdentityHarness) -> str:
+    return str(harness.login("admin", ADMIN_PASSWORD).body["token"]["user"]["id"])
 
 
-def create_credential(site: IdentityHarness, token: str, name: str, **attributes: Any) -> Reply:
+def create_credential(harness: IdentityHarness, token: str, name: str, **attributes: Any) -> Reply:
     """Request an application credential for the administrator."""
-    path = f"/v3/users/{admin_id(site)}/application_credentials"
+    path = f"/v3/users/{admin_id(harness)}/application_credentials"
     body = {"application_credential": {"name": name, **attributes}}
-    return site.call("POST", path, body, token=token)
+    return harness.call("POST", path, body, token=token)
 
 
-def log_in_with(site: IdentityHarness, response: Reply) -> str:
+def log_in_with(harness: IdentityHarness, response: Reply) -> str:
     """Log in with a newly created application credential and return the token."""
     assert response.status == 201, response
     login = {name: response.body["application_credential"][name] for name in ("id", "secret")}
     identity = {"methods": ["application_credential"], "application_credential": login}
-    reply = site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
+    reply = harness.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
     assert reply.status == 201, reply
     return reply.headers["x-subject-token"]
 
 
-def test_access_rules_apply_to_identity_service(site: IdentityHarness) -> None:
+def test_access_rules_apply_to_identity_service(harness: IdentityHarness) -> None:
     """A Compute-only credential is rejected in either header, also after rescoping."""
     token = log_in_with(
-        site,
-        create_credential(site, site.token("admin"), "watch", access_rules=[LIST_SERVERS_RULE]),
+        harness,
+        create_credential(
+            harness, harness.token("admin"), "watch", access_rules=[LIST_SERVERS_RULE]
+        ),
     )
     identity = {"methods": ["token"], "token": {"id": token}}
-    rescoped = site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
+    rescoped = harness.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
     assert rescoped.status == 201
-    user_path = f"/v3/users/{admin_id(site)}"
+    user_path = f"/v3/users/{admin_id(harness)}"
     for limited in (token, rescoped.headers["x-subject-token"]):
         for method, path, body in (
             ("POST", "/v3/users", {"user": {"name": "back-door", "password": "x" * 12}}),
@@ -66,76 +68,81 @@ def test_access_rules_apply_to_identity_service(site: IdentityHarness) -> None:
             ("PATCH", user_path, {"user": {"password": "taken-over"}}),
             ("DELETE", f"{user_path}/tokens", None),
         ):
-            assert site.call(method, path, body, token=limited).status == 401, path
+            assert harness.call(method, path, body, token=limited).status == 401, path
             bearer = {"Authorization": f"Bearer {limited}"}
-            assert site.call(method, path, body, headers=bearer).status == 401, path
+            assert harness.call(method, path, body, headers=bearer).status == 401, path
 
 
-def test_restricted_token_can_always_validate_itself(site: IdentityHarness) -> None:
+def test_restricted_token_can_always_validate_itself(harness: IdentityHarness) -> None:
     """Programs need this to find their project. The token cannot revoke itself."""
     token = log_in_with(
-        site, create_credential(site, site.token("admin"), "self", access_rules=[LIST_SERVERS_RULE])
+        harness,
+        create_credential(
+            harness, harness.token("admin"), "self", access_rules=[LIST_SERVERS_RULE]
+        ),
     )
 
     def call(method: str) -> Reply:
         headers = {"X-Subject-Token": token}
-        return site.call(method, "/v3/auth/tokens", token=token, headers=headers)
+        return harness.call(method, "/v3/auth/tokens", token=token, headers=headers)
 
     assert call("GET").body["token"]["project"]["id"] == ADMIN_PROJECT
     assert call("DELETE").status == 401
 
 
-def test_empty_token_header_is_ignored(site: IdentityHarness) -> None:
+def test_empty_token_header_is_ignored(harness: IdentityHarness) -> None:
     """Scripts send `X-Auth-Token: $TOKEN` with an unset variable.
 
     Other credentials in the request still count.
     """
-    bearer = {"X-Auth-Token": "", "Authorization": f"Bearer {site.token('admin')}"}
-    assert site.call("GET", "/v3/projects", headers=bearer).status == 200
-    assert site.call("GET", "/v3/projects", headers={"X-Auth-Token": ""}).status == 401
+    bearer = {"X-Auth-Token": "", "Authorization": f"Bearer {harness.token('admin')}"}
+    assert harness.call("GET", "/v3/projects", headers=bearer).status == 200
+    assert harness.call("GET", "/v3/projects", headers={"X-Auth-Token": ""}).status == 401
 
 
-def test_identity_access_rule_allows_only_its_path(site: IdentityHarness) -> None:
+def test_identity_access_rule_allows_only_its_path(harness: IdentityHarness) -> None:
     """The service type is `identity`, and paths are relative to the service's prefix."""
     rule = {"service": "identity", "method": "GET", "path": "/v3/projects/{project_id}"}
     token = log_in_with(
-        site, create_credential(site, site.token("admin"), "look", access_rules=[rule])
+        harness, create_credential(harness, harness.token("admin"), "look", access_rules=[rule])
     )
-    assert site.call("GET", f"/v3/projects/{ADMIN_PROJECT}", token=token).status == 200
-    assert site.call("GET", "/v3/projects", token=token).status == 401
-    assert site.call("DELETE", f"/v3/projects/{ADMIN_PROJECT}", token=token).status == 401
+    assert harness.call("GET", f"/v3/projects/{ADMIN_PROJECT}", token=token).status == 200
+    assert harness.call("GET", "/v3/projects", token=token).status == 401
+    assert harness.call("DELETE", f"/v3/projects/{ADMIN_PROJECT}", token=token).status == 401
 
 
 def test_verifier_rejects_restricted_tokens_by_default(
-    site: IdentityHarness,
+    harness: IdentityHarness,
 ) -> None:
     """A service that does not enforce access rules therefore fails closed."""
     token = log_in_with(
-        site,
-        create_credential(site, site.token("admin"), "bound", access_rules=[LIST_SERVERS_RULE]),
+        harness,
+        create_credential(
+            harness, harness.token("admin"), "bound", access_rules=[LIST_SERVERS_RULE]
+        ),
     )
-    verifier = Authenticator(site.env, site.keyring, RevocationList())
+    verifier = Authenticator(harness.env, harness.keyring, RevocationList())
     assert verifier.verify(token, limited=True).access_limited
     with pytest.raises(Refused, match="do not allow this request"):
         verifier.verify(token)
 
 
-def test_credential_cannot_create_a_wider_credential(site: IdentityHarness) -> None:
+def test_credential_cannot_create_a_wider_credential(harness: IdentityHarness) -> None:
     """Other rules, no rules or a later expiry give 403.
 
     The child may have the parent's rules, and inherits its expiry by default.
     """
-    path = f"/v3/users/{admin_id(site)}/application_credentials"
+    path = f"/v3/users/{admin_id(harness)}/application_credentials"
     create_rule = {"service": "identity", "method": "POST", "path": path}
     parent = create_credential(
-        site,
-        site.token("admin"),
+        harness,
+        harness.token("admin"),
         "maker",
         access_rules=[LIST_SERVERS_RULE, create_rule],
         unrestricted=True,
         expires_at="2999-01-01T00:00:00",
     )
-    token = log_in_with(site, parent)
+    token = log_in_with(harness, parent)
     extra_rule = {"service": "compute", "method": "POST", "path": "/v2.1/servers"}
     wider: tuple[dict[str, Any], ...] = (
         {},
@@ -144,65 +151,67 @@ def test_credential_cannot_create_a_wider_credential(site: IdentityHarness) -> N
         {"access_rules": [LIST_SERVERS_RULE], "expires_at": "2999-01-01T00:00:01"},
     )
     for attributes in wider:
-        assert create_credential(site, token, "child", **attributes).status == 403, attributes
-    child = create_credential(site, token, "child", access_rules=[LIST_SERVERS_RULE])
+        assert create_credential(harness, token, "child", **attributes).status == 403, attributes
+    child = create_credential(harness, token, "child", access_rules=[LIST_SERVERS_RULE])
     assert child.status == 201, child
     assert child.body["application_credential"]["expires_at"].startswith("2999-01-01T00:00:00")
 
 
-def test_system_reader_cannot_see_credential_secrets(site: IdentityHarness) -> None:
+def test_system_reader_cannot_see_credential_secrets(harness: IdentityHarness) -> None:
     """An auditor can list credentials, but only owners and administrators see secrets."""
-    auditor = site.make("user", name="auditor", password="pw")["id"]
-    reader = site.admin("GET", "/v3/roles?name=reader").body["roles"][0]["id"]
-    assert site.admin("PUT", f"/v3/system/users/{auditor}/roles/{reader}").status == 204
-    token = site.login("auditor", "pw", {"system": {"all": True}}).headers["x-subject-token"]
-    seed = {"user_id": admin_id(site), "type": "totp", "blob": "GEZDGNBVGY3TQOJQ"}
-    created = site.admin("POST", "/v3/credentials", {"credential": seed}).body["credential"]
+    auditor = harness.create("user", name="auditor", password="pw")["id"]
+    reader = harness.admin("GET", "/v3/roles?name=reader").body["roles"][0]["id"]
+    assert harness.admin("PUT", f"/v3/system/users/{auditor}/roles/{reader}").status == 204
+    token = harness.login("auditor", "pw", {"system": {"all": True}}).headers["x-subject-token"]
+    seed = {"user_id": admin_id(harness), "type": "totp", "blob": "GEZDGNBVGY3TQOJQ"}
+    created = harness.admin("POST", "/v3/credentials", {"credential": seed}).body["credential"]
     assert created["blob"] == seed["blob"]
     credential_path = f"/v3/credentials/{created['id']}"
-    assert site.call("GET", credential_path, token=token).body["credential"]["blob"] == ""
-    listed = site.call("GET", "/v3/credentials", token=token).body["credentials"]
+    assert harness.call("GET", credential_path, token=token).body["credential"]["blob"] == ""
+    listed = harness.call("GET", "/v3/credentials", token=token).body["credentials"]
     assert created["id"] in {row["id"] for row in listed}
     assert {row["blob"] for row in listed} == {""}
-    keys = f"/v3/users/{admin_id(site)}/credentials/OS-EC2"
-    ec2_keys = site.call("GET", keys, token=token).body["credentials"]
+    keys = f"/v3/users/{admin_id(harness)}/credentials/OS-EC2"
+    ec2_keys = harness.call("GET", keys, token=token).body["credentials"]
     assert {row["secret"] for row in ec2_keys} == {None}
-    assert {row["secret"] for row in site.admin("GET", keys).body["credentials"]} == {"root-secret"}
+    assert {row["secret"] for row in harness.admin("GET", keys).body["credentials"]} == {
+        "root-secret"
+    }
 
 
-def test_application_credential_cannot_revoke_users_tokens(site: IdentityHarness) -> None:
+def test_application_credential_cannot_revoke_users_tokens(harness: IdentityHarness) -> None:
     """The user can still revoke them with a normal token."""
-    user_id = site.login("demo", "demo-secret").body["token"]["user"]["id"]
+    user_id = harness.login("demo", "demo-secret").body["token"]["user"]["id"]
     path = f"/v3/users/{user_id}"
     body = {"application_credential": {"name": "robot"}}
-    token = log_in_with(site, site.demo("POST", f"{path}/application_credentials", body))
-    assert site.call("DELETE", f"{path}/tokens", token=token).status == 403
-    assert site.demo("DELETE", f"{path}/tokens").status == 204
+    token = log_in_with(harness, harness.demo("POST", f"{path}/application_credentials", body))
+    assert harness.call("DELETE", f"{path}/tokens", token=token).status == 403
+    assert harness.demo("DELETE", f"{path}/tokens").status == 204
 
 
-def test_client_cannot_choose_access_rule_id(site: IdentityHarness) -> None:
+def test_client_cannot_choose_access_rule_id(harness: IdentityHarness) -> None:
     """Reusing an existing ID used to cause an internal error. The service assigns IDs."""
-    path = f"/v3/users/{admin_id(site)}/access_rules"
-    create_credential(site, site.token("admin"), "first", access_rules=[LIST_SERVERS_RULE])
-    existing_id = site.admin("GET", path).body["access_rules"][0]["id"]
+    path = f"/v3/users/{admin_id(harness)}/access_rules"
+    create_credential(harness, harness.token("admin"), "first", access_rules=[LIST_SERVERS_RULE])
+    existing_id = harness.admin("GET", path).body["access_rules"][0]["id"]
     rule = {**LIST_SERVERS_RULE, "path": "/v2.1/flavors", "id": existing_id}
-    response = create_credential(site, site.token("admin"), "second", access_rules=[rule])
+    response = create_credential(harness, harness.token("admin"), "second", access_rules=[rule])
     assert response.status == 201
     assert response.body["application_credential"]["access_rules"][0]["id"] != existing_id
 
 
 def test_access_rules_apply_to_basic_authentication(
-    site: IdentityHarness, monkeypatch: pytest.MonkeyPatch
+    harness: IdentityHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Neither a credential (RFC 7617) nor its access key grants more than its token."""
     rule = {"service": "metric-storage", "method": "GET", "path": "/api/v1/query"}
-    matching = create_credential(site, site.token("admin"), "queries", access_rules=[rule])
+    matching = create_credential(harness, harness.token("admin"), "queries", access_rules=[rule])
     narrow = create_credential(
-        site, site.token("admin"), "no queries", access_rules=[LIST_SERVERS_RULE]
+        harness, harness.token("admin"), "no queries", access_rules=[LIST_SERVERS_RULE]
     )
-    verifier = Authenticator(site.env, site.keyring, RevocationList())
+    verifier = Authenticator(harness.env, harness.keyring, RevocationList())
     signers = {
-        name: ("key", verifier.verify(log_in_with(site, response), limited=True))
+        name: ("key", verifier.verify(log_in_with(harness, response), limited=True))
         for name, response in (("FIT", matching), ("NARROW", narrow))
     }
 
@@ -215,9 +224,11 @@ def test_access_rules_apply_to_basic_authentication(
     def status(name: str, secret: str, path: str = "/api/v1/query") -> int:
         encoded = b64encode(f"{name}:{secret}".encode())
         request = Request("GET", f"/prometheus{path}", "", {b"authorization": b"Basic " + encoded})
-        by_token = authenticator(site.authority, "metric-storage", "/prometheus")
+        by_token = authenticator(harness.authority, "metric-storage", "/prometheus")
         try:
-            identity = site.run(basic_auth.basic_authenticator(site.authority, by_token)(request))
+            identity = harness.run(
+                basic_auth.basic_authenticator(harness.authority, by_token)(request)
+            )
         except Fault as fault:
             return fault.status
         return 200 if identity is not None else 401

@@ -13,7 +13,7 @@ import pytest
 
 from proxy.s3.route import BUCKET, OBJECT, OPERATIONS
 from tests.model.memory_store import MemoryStore
-from tests.unit.proxy_s3.s3_harness import POLICIES, Site
+from tests.unit.proxy_s3.s3_harness import POLICIES, S3Harness
 from tests.unit.proxy_s3.signer import HEADER, MODES, NONE, QUERY, Signer
 
 QUERIES = {
@@ -40,9 +40,9 @@ class RecordingStore:
 
 
 @pytest.fixture(scope="module")
-def site():
+def harness():
     store = RecordingStore(None)
-    harness = Site(store)
+    harness = S3Harness(store)
     store.store = MemoryStore(harness.env.wall_us, POLICIES)
     yield harness
     harness.stop()
@@ -59,50 +59,50 @@ def request_of(name):
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_anonymous_requests_change_nothing(site, mode):
+def test_anonymous_requests_change_nothing(harness, mode):
     """The only permitted store call is the lookup of the bucket's owner."""
-    site.store.calls.clear()
-    signer = Signer(site.host, secret="not the secret")
+    harness.store.calls.clear()
+    signer = Signer(harness.host, secret="not the secret")
     for name in OPERATIONS:
         method, path, query, headers = request_of(name)
         wire = signer.sign(method, path, query, headers, b"<X/>", mode=mode, place=NONE)
-        response = site.send(wire)
+        response = harness.send(wire)
         assert response.status in {403, 404, 405, 501}, (name, response.status)
-    assert set(site.store.calls) <= {"get_object"}
-    site.store.calls.clear()
+    assert set(harness.store.calls) <= {"get_object"}
+    harness.store.calls.clear()
 
 
 @pytest.mark.parametrize("place", [HEADER, QUERY])
 @pytest.mark.parametrize("mode", MODES)
-def test_wrong_secret_is_403_at_every_handler(site, place, mode):
+def test_wrong_secret_is_403_at_every_handler(harness, place, mode):
     """Every signature location, payload mode and operation is tried."""
-    signer = Signer(site.host, secret="not the secret")
+    signer = Signer(harness.host, secret="not the secret")
     for name in OPERATIONS:
         method, path, query, headers = request_of(name)
         wire = signer.sign(method, path, query, headers, b"<X/>", mode=mode, place=place)
-        response = site.send(wire)
+        response = harness.send(wire)
         assert response.status == 403, (name, response.status)
         if method != "HEAD":
             assert response.code == "SignatureDoesNotMatch", (name, response.code)
-    assert site.store.calls == []
+    assert harness.store.calls == []
 
 
 @pytest.mark.parametrize("place", [HEADER, QUERY])
 @pytest.mark.parametrize("mode", MODES)
-def test_unknown_key_is_403_at_every_handler(site, place, mode):
+def test_unknown_key_is_403_at_every_handler(harness, place, mode):
     """The right secret is rejected with another access key."""
-    signer = Signer(site.host, access_key="AKIDOTHER00000000000")
+    signer = Signer(harness.host, access_key="AKIDOTHER00000000000")
     for name in OPERATIONS:
         method, path, query, headers = request_of(name)
         wire = signer.sign(method, path, query, headers, b"<X/>", mode=mode, place=place)
-        assert site.send(wire).status == 403, name
-    assert site.store.calls == []
+        assert harness.send(wire).status == 403, name
+    assert harness.store.calls == []
 
 
 @pytest.mark.parametrize("place", [HEADER, QUERY])
-def test_signature_covers_every_part_of_the_request(site, place):
+def test_signature_covers_every_part_of_the_request(harness, place):
     """Changing the method, path, query, host, a header or the payload hash gives 403."""
-    wire = site.signer.sign(
+    wire = harness.signer.sign(
         "PUT", "/bucket/key", [("a", "b")], {"x-amz-meta-a": "b"}, b"body", place=place
     )
     headers = wire.headers
@@ -122,34 +122,34 @@ def test_signature_covers_every_part_of_the_request(site, place):
         ),
     ]
     for change in changes:
-        response = site.send(change)
+        response = harness.send(change)
         assert (response.status, change) == (403, change)
-    assert site.store.calls == []
+    assert harness.store.calls == []
 
 
-def test_presigned_signature_is_not_valid_in_a_header(site):
-    query = site.signer.sign("GET", "/bucket/key", place=QUERY)
+def test_presigned_signature_is_not_valid_in_a_header(harness):
+    query = harness.signer.sign("GET", "/bucket/key", place=QUERY)
     fields = dict(pair.split("=", 1) for pair in query.target.partition("?")[2].split("&"))
     from urllib.parse import unquote
 
     header = {
-        "host": site.host,
+        "host": harness.host,
         "x-amz-date": fields["X-Amz-Date"],
         "x-amz-content-sha256": "UNSIGNED-PAYLOAD",
         "authorization": f"AWS4-HMAC-SHA256 Credential={unquote(fields['X-Amz-Credential'])}, "
         f"SignedHeaders=host, Signature={fields['X-Amz-Signature']}",
     }
-    assert site.send(query._replace(target="/bucket/key", headers=header)).status == 403
-    assert site.store.calls == []
+    assert harness.send(query._replace(target="/bucket/key", headers=header)).status == 403
+    assert harness.store.calls == []
 
 
 @pytest.mark.parametrize(
     "signature", ["", "0" * 64, "x", "0" * 63, "é" * 32, "0" * 100_000, "' or 1=1", "%00"]
 )
-def test_forged_signatures_of_any_form_are_rejected(site, signature):
+def test_forged_signatures_of_any_form_are_rejected(harness, signature):
     """Only the request's correct MAC is accepted (SeaweedFS #8878)."""
     for location in (HEADER, QUERY):
-        wire = site.signer.sign("GET", "/bucket/key", place=location)
+        wire = harness.signer.sign("GET", "/bucket/key", place=location)
         if location == HEADER:
             head = wire.headers["authorization"].partition("Signature=")[0]
             wire = wire._replace(
@@ -160,43 +160,43 @@ def test_forged_signatures_of_any_form_are_rejected(site, signature):
 
             head = wire.target.partition("X-Amz-Signature=")[0]
             wire = wire._replace(target=f"{head}X-Amz-Signature={quote(signature)}"[:16_000])
-        assert site.send(wire).status in {400, 403}
-    assert site.store.calls == []
+        assert harness.send(wire).status in {400, 403}
+    assert harness.store.calls == []
 
 
-def test_expired_presigned_url_is_rejected(site):
+def test_expired_presigned_url_is_rejected(harness):
     """One second past expiry is too late, and validity over a week is rejected too."""
     from datetime import UTC, datetime, timedelta
 
-    signer = Signer(site.host)
+    signer = Signer(harness.host)
     signer.now = datetime.now(UTC) - timedelta(seconds=301)
-    assert site.send(signer.sign("GET", "/bucket/key", place=QUERY)).code == "AccessDenied"
+    assert harness.send(signer.sign("GET", "/bucket/key", place=QUERY)).code == "AccessDenied"
     signer.expires = 604_801
-    assert site.send(signer.sign("GET", "/bucket/key", place=QUERY)).status == 400
-    assert site.store.calls == []
+    assert harness.send(signer.sign("GET", "/bucket/key", place=QUERY)).status == 400
+    assert harness.store.calls == []
 
 
 @pytest.mark.parametrize("minutes", [-16, 16])
-def test_request_with_skewed_time_is_rejected(site, minutes):
+def test_request_with_skewed_time_is_rejected(harness, minutes):
     """A recorded request cannot be replayed after 15 minutes."""
     from datetime import UTC, datetime, timedelta
 
-    signer = Signer(site.host)
+    signer = Signer(harness.host)
     signer.now = datetime.now(UTC) + timedelta(minutes=minutes)
-    response = site.send(signer.sign("GET", "/bucket/key"))
+    response = harness.send(signer.sign("GET", "/bucket/key"))
     assert (response.status, response.code) == (403, "RequestTimeTooSkewed")
-    assert site.store.calls == []
+    assert harness.store.calls == []
 
 
-def test_signature_for_another_region_or_service_is_rejected(site):
+def test_signature_for_another_region_or_service_is_rejected(harness):
     """The credential scope binds the derived key."""
     for region, service in (("eu-west-1", "s3"), ("us-east-1", "ec2")):
-        signer = Signer(site.host, region=region)
+        signer = Signer(harness.host, region=region)
         signer.service = service
         for location in (HEADER, QUERY):
-            response = site.send(signer.sign("GET", "/bucket/key", place=location))
+            response = harness.send(signer.sign("GET", "/bucket/key", place=location))
             assert response.status == 400
-    assert site.store.calls == []
+    assert harness.store.calls == []
 
 
 @pytest.mark.parametrize(
@@ -210,26 +210,26 @@ def test_signature_for_another_region_or_service_is_rejected(site):
         "AWS4-HMAC-SHA256",
     ],
 )
-def test_other_authorization_schemes_are_rejected(site, authorization):
+def test_other_authorization_schemes_are_rejected(harness, authorization):
     """The cases are a forged SigV2 header, SigV4A and unknown schemes."""
-    wire = site.signer.sign("GET", "/bucket/key", place=NONE)
+    wire = harness.signer.sign("GET", "/bucket/key", place=NONE)
     wire = wire._replace(headers={**wire.headers, "authorization": authorization})
-    assert site.send(wire).status in {400, 403}
-    assert site.store.calls == []
+    assert harness.send(wire).status in {400, 403}
+    assert harness.store.calls == []
 
 
-def test_error_reveals_neither_secret_nor_correct_signature(site):
+def test_error_reveals_neither_secret_nor_correct_signature(harness):
     """Error documents quote the signed input, but never the expected signature."""
-    good = site.signer.sign("GET", "/bucket/key")
+    good = harness.signer.sign("GET", "/bucket/key")
     right = good.headers["authorization"].partition("Signature=")[2]
     bad = good.headers["authorization"].replace(right, "0" * 64)
-    response = site.send(good._replace(headers={**good.headers, "authorization": bad}))
+    response = harness.send(good._replace(headers={**good.headers, "authorization": bad}))
     assert response.status == 403
     assert right.encode() not in response.body
-    assert site.signer.secret.encode() not in response.body
+    assert harness.signer.secret.encode() not in response.body
 
 
-def test_signature_v2_does_not_bypass_authentication(site):
+def test_signature_v2_does_not_bypass_authentication(harness):
     """A wrong secret or key gives 403 at every handler, in the header or the query."""
     from botocore.auth import HmacV1Auth, HmacV1QueryAuth
     from botocore.awsrequest import AWSRequest
@@ -242,15 +242,15 @@ def test_signature_v2_does_not_bypass_authentication(site):
             for name in OPERATIONS:
                 method, path, query, headers = request_of(name)
                 text = "&".join(f"{n}={v}" if v else n for n, v in query)
-                url = f"http://{site.host}{path}" + (f"?{text}" if text else "")
+                url = f"http://{harness.host}{path}" + (f"?{text}" if text else "")
                 request = AWSRequest(method=method, url=url, headers=headers)
                 kind(Credentials(key, secret)).add_auth(request)
-                target = request.url.removeprefix(f"http://{site.host}")
+                target = request.url.removeprefix(f"http://{harness.host}")
                 request_headers = {
-                    "host": site.host,
+                    "host": harness.host,
                     "content-length": "0",
                     **dict(request.headers.items()),
                 }
-                response = site.send(RawRequest(method, target, request_headers, b""))
+                response = harness.send(RawRequest(method, target, request_headers, b""))
                 assert response.status == 403, (name, kind, response.status)
-    assert site.store.calls == []
+    assert harness.store.calls == []

@@ -88,7 +88,7 @@ class Cloud(IamHarness):
         assert self.admin(method, path).status == 204
 
     def member(self, name: str, role: str) -> Member:
-        user_id = self.make("user", name=name, password="a long password")["id"]
+        user_id = self.create("user", name=name, password="a long password")["id"]
         self.set_role("PUT", user_id, role)
         login = self.login(name, "a long password", {"project": {"id": self.project_id}})
         return Member(user_id, login.headers["x-subject-token"])

@@ -113,16 +113,18 @@ def test_redaction_is_fast_on_hostile_input() -> None:
 
 def test_console_token_is_redacted_in_logs(tmp_path: Path) -> None:
     """The token has a known prefix, so it is also redacted in Nova's lookup path."""
-    site = ComputeHarness(tmp_path)
-    name = site.boot()["id"]
+    harness = ComputeHarness(tmp_path)
+    name = harness.boot()["id"]
     body = {"remote_console": {"protocol": "vnc", "type": "novnc"}}
-    url = site.call("POST", f"/servers/{name}/remote-consoles", body).body["remote_console"]["url"]
+    url = harness.call("POST", f"/servers/{name}/remote-consoles", body).body["remote_console"][
+        "url"
+    ]
     token = url.rsplit("%3D", 1)[1]
-    response = site.call("GET", f"/os-console-auth-tokens/{token}", who="admin")
+    response = harness.call("GET", f"/os-console-auth-tokens/{token}", who="admin")
     assert response.body["console"]["instance_uuid"] == name
     assert token not in redacted(url)
     assert token not in redacted(f"/anything/{token}")
-    site.close()
+    harness.close()
 
 
 def test_sql_errors_do_not_include_parameter_values(tmp_path: Path) -> None:

@@ -17,137 +17,139 @@ VICTIM = "11111111-2222-4333-8444-555555555555"
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[ComputeHarness]:
+def harness(tmp_path: Path) -> Iterator[ComputeHarness]:
     harness = ComputeHarness(tmp_path)
     yield harness
     harness.close()
 
 
-def test_server_accepts_only_ports_of_its_project(site: ComputeHarness) -> None:
+def test_server_accepts_only_ports_of_its_project(harness: ComputeHarness) -> None:
     """Administrators and the owners of shared networks can see other projects' ports."""
-    port = site.networks.add(project_id=OTHER).id
+    port = harness.networks.add(project_id=OTHER).id
     body = {"name": "one", "flavorRef": "1", "imageRef": IMAGE, "networks": [{"port": port}]}
     for caller in ("demo", "admin"):
-        rejected = site.call("POST", "/servers", {"server": body}, who=caller)
+        rejected = harness.call("POST", "/servers", {"server": body}, who=caller)
         assert rejected.status == 400, rejected
         assert "not usable" in str(rejected.body) or "could not be found" in str(rejected.body)
-    server = site.boot()["id"]
+    server = harness.boot()["id"]
     for caller in ("demo", "admin"):
         attach = {"interfaceAttachment": {"port_id": port}}
-        rejected = site.call("POST", f"/servers/{server}/os-interface", attach, who=caller)
+        rejected = harness.call("POST", f"/servers/{server}/os-interface", attach, who=caller)
         assert rejected.status in {400, 404}, rejected
-    assert site.networks.ports[port].device_id == ""
-    own_port = site.networks.add(project_id=OWN).id
-    assert site.boot(networks=[{"port": own_port}])["status"] == "ACTIVE"
+    assert harness.networks.ports[port].device_id == ""
+    own_port = harness.networks.add(project_id=OWN).id
+    assert harness.boot(networks=[{"port": own_port}])["status"] == "ACTIVE"
 
 
 def test_foreign_port_with_server_id_is_not_used_or_deleted(
-    site: ComputeHarness,
+    harness: ComputeHarness,
 ) -> None:
     """Any user can set any `device_id` on their own port."""
-    server = site.begin()
+    server = harness.begin()
     planted = {"device_id": server, "device_owner": "compute:nova", "project_id": OTHER}
-    port = site.networks.add(**planted).id
-    site.run_until_idle()
-    interfaces = site.call("GET", f"/servers/{server}/os-interface").body["interfaceAttachments"]
+    port = harness.networks.add(**planted).id
+    harness.run_until_idle()
+    interfaces = harness.call("GET", f"/servers/{server}/os-interface").body["interfaceAttachments"]
     assert [interface["port_id"] for interface in interfaces] != [port]
-    site.call("DELETE", f"/servers/{server}")
-    site.run_until_idle()
-    assert list(site.networks.ports) == [port]
+    harness.call("DELETE", f"/servers/{server}")
+    harness.run_until_idle()
+    assert list(harness.networks.ports) == [port]
 
 
 def test_foreign_port_with_server_id_does_not_join_its_groups(
-    site: ComputeHarness,
+    harness: ComputeHarness,
 ) -> None:
     """Otherwise a forged `device_id` would grant the access of the group's members."""
-    name, prefix = site.boot()["id"], "/network/v2.0"
-    (server_port,) = site.networks.ports
-    foreign = site.networks.add(PROJECTS["other"], device_id=name, device_owner="compute:nova")
+    name, prefix = harness.boot()["id"], "/network/v2.0"
+    (server_port,) = harness.networks.ports
+    foreign = harness.networks.add(PROJECTS["other"], device_id=name, device_owner="compute:nova")
     body = {"security_group": {"name": "web"}}
-    group_id = site.call("POST", "/security-groups", body, prefix=prefix).body["security_group"][
+    group_id = harness.call("POST", "/security-groups", body, prefix=prefix).body["security_group"][
         "id"
     ]
-    assert site.act(name, "addSecurityGroup", {"name": "web"}).status == 202
-    ports_by_id = site.networks.ports
+    assert harness.act(name, "addSecurityGroup", {"name": "web"}).status == 202
+    ports_by_id = harness.networks.ports
     assert group_id in ports_by_id[server_port].group_ids
     assert ports_by_id[foreign.id].group_ids == foreign.group_ids
 
 
 def test_server_ports_are_created_with_the_users_rights(
-    site: ComputeHarness,
+    harness: ComputeHarness,
 ) -> None:
     """Compute also rejects a fixed address, such as the gateway's, on a foreign network."""
     chosen = [{"uuid": NETWORK, "fixed_ip": "10.0.0.1"}]
-    rejected = site.boot(networks=chosen)
+    rejected = harness.boot(networks=chosen)
     assert rejected["status"] == "ERROR"
-    assert site.networks.ports == {}
-    by_admin = site.boot(who="admin", networks=[{"uuid": NETWORK, "fixed_ip": "10.0.0.77"}])
+    assert harness.networks.ports == {}
+    by_admin = harness.boot(who="admin", networks=[{"uuid": NETWORK, "fixed_ip": "10.0.0.77"}])
     assert by_admin["addresses"]["private"][0]["addr"] == "10.0.0.77"
 
 
-def test_backup_rotation_ignores_images_with_forged_properties(site: ComputeHarness) -> None:
+def test_backup_rotation_ignores_images_with_forged_properties(harness: ComputeHarness) -> None:
     """Users can write image properties, so the service must track its own backups."""
-    server = site.boot()["id"]
+    server = harness.boot()["id"]
     forged_properties = {"instance_uuid": server, "image_type": "backup", "backup_type": "daily"}
     for number, owner in enumerate((OTHER, OWN)):
         name = VICTIM[:-1] + str(number)
-        site.images.add(name, name="mine", owner=owner, properties=forged_properties)
-    before = set(site.images.all_images)
+        harness.images.add(name, name="mine", owner=owner, properties=forged_properties)
+    before = set(harness.images.all_images)
 
     def back_up(kind: str = "daily") -> str:
         body = {"name": "b", "backup_type": kind, "rotation": 1}
-        reply = site.act(server, "createBackup", body)
+        reply = harness.act(server, "createBackup", body)
         assert reply.status == 202, reply
-        site.env.advance(60)
+        harness.env.advance(60)
         return str(reply.body["image_id"])
 
     first, weekly, reassigned = back_up(), back_up("weekly"), back_up()
-    assert set(site.images.all_images) == before | {weekly, reassigned}
-    assert first not in site.images.all_images
-    site.images.change(reassigned, owner=OTHER)  # As an administrator would.
+    assert set(harness.images.all_images) == before | {weekly, reassigned}
+    assert first not in harness.images.all_images
+    harness.images.change(reassigned, owner=OTHER)  # As an administrator would.
     last = back_up()
-    assert set(site.images.all_images) == before | {weekly, reassigned, last}
+    assert set(harness.images.all_images) == before | {weekly, reassigned, last}
 
 
-def test_server_metadata_cannot_choose_image_id(site: ComputeHarness) -> None:
+def test_server_metadata_cannot_choose_image_id(harness: ComputeHarness) -> None:
     """`createImage` and `createBackup` ignore `id`, `owner` and `visibility` metadata."""
-    server = site.boot()["id"]
+    server = harness.boot()["id"]
     planted = {"id": VICTIM, "owner": OTHER, "visibility": "public", "note": "kept"}
     more = {"backup_type": "daily", "rotation": 1}
     for action, body in (("createImage", {}), ("createBackup", more)):
         arguments = {"name": "copy", "metadata": planted, **body}
-        assert site.act(server, action, arguments).status == 202
-        created = [image for image in site.images.all_images.values() if image.name == "copy"][-1]
+        assert harness.act(server, action, arguments).status == 202
+        created = [image for image in harness.images.all_images.values() if image.name == "copy"][
+            -1
+        ]
         assert (created.properties["note"], created.owner) == ("kept", OWN)
         assert created.id != VICTIM
-        image_body = site.call("GET", f"/images/{created.id}", prefix="/image/v2").body
+        image_body = harness.call("GET", f"/images/{created.id}", prefix="/image/v2").body
         assert image_body["visibility"] == "private"
 
 
 def test_volume_transferred_before_attach_is_not_touched(
-    site: ComputeHarness,
+    harness: ComputeHarness,
 ) -> None:
     """Ownership is checked at reservation.
 
     A volume that a server never had is not deleted with it.
     """
-    volume = site.volumes.add().id
+    volume = harness.volumes.add().id
     data = {"uuid": volume, "source_type": "volume", "destination_type": "volume"}
     data["delete_on_termination"] = True
     root = {"uuid": IMAGE, "source_type": "image", "destination_type": "local", "boot_index": 0}
-    site.volumes.change(volume, project_id=OTHER)
+    harness.volumes.change(volume, project_id=OTHER)
     body = {"name": "one", "flavorRef": "1", "imageRef": IMAGE, "networks": "none"}
     body["block_device_mapping_v2"] = [root, data]
     for caller in ("demo", "admin"):
-        assert site.call("POST", "/servers", {"server": body}, who=caller).status in {202, 400}
-        site.run_until_idle()
+        assert harness.call("POST", "/servers", {"server": body}, who=caller).status in {202, 400}
+        harness.run_until_idle()
         assert not [
             attachment
-            for attachment in site.volumes.attachments.values()
+            for attachment in harness.volumes.attachments.values()
             if attachment[0] == volume
         ]
-    assert volume in site.volumes.all_volumes
-    running = site.boot()["id"]
+    assert volume in harness.volumes.all_volumes
+    running = harness.boot()["id"]
     body = {"volumeAttachment": {"volumeId": volume}}
     path = f"/servers/{running}/os-volume_attachments"
-    assert site.call("POST", path, body, who="admin").status == 400
+    assert harness.call("POST", path, body, who="admin").status == 400

@@ -117,21 +117,21 @@ def test_responses_larger_than_a_frame_are_delivered(tmp_path: Path) -> None:
 
 def test_host_can_access_only_its_own_state(tmp_path: Path) -> None:
     """This applies to both its desired state and its reports."""
-    site = ComputeHarness(tmp_path)
-    name = site.boot()["id"]
-    host = site.show(name)["OS-EXT-SRV-ATTR:host"]
-    other = next(candidate for candidate in site.fakes if candidate != host)
+    harness = ComputeHarness(tmp_path)
+    name = harness.boot()["id"]
+    host = harness.show(name)["OS-EXT-SRV-ATTR:host"]
+    other = next(candidate for candidate in harness.fakes if candidate != host)
 
     def status_for(node: str, method: str, path: str, raw: bytes = b"") -> int:
         request = request_of(wire.CallHead(method, f"/compute{path}", (), "", node), raw)
-        return reply_of(site.run(site.app.handle(request))).status
+        return reply_of(harness.run(harness.app.handle(request))).status
 
     assert status_for(host, "GET", f"/host/{host}") == 200
     assert status_for(other, "GET", f"/host/{host}") == 403
     assert status_for(other, "POST", f"/host/{host}", b"{}") == 403
     # A host is not an administrator.
     assert status_for(host, "GET", "/v2.1/servers/detail?all_tenants=1") == 403
-    site.close()
+    harness.close()
 
 
 def test_agent_requests_go_over_links(tmp_path: Path) -> None:
@@ -195,10 +195,10 @@ def test_agent_rejects_other_calls(tmp_path: Path) -> None:
 
 def test_service_token_has_no_admin_rights(tmp_path: Path) -> None:
     """At the Identity API, it can read services and limits but change nothing."""
-    site = IdentityHarness(tmp_path)
-    token = ServiceIdentity(site.env, site.authority.keyring).token()
-    admin = site.admin("GET", "/v3/roles?name=admin").body["roles"][0]["id"]
-    user_id = site.admin("GET", "/v3/users?name=demo").body["users"][0]["id"]
+    harness = IdentityHarness(tmp_path)
+    token = ServiceIdentity(harness.env, harness.authority.keyring).token()
+    admin = harness.admin("GET", "/v3/roles?name=admin").body["roles"][0]["id"]
+    user_id = harness.admin("GET", "/v3/users?name=demo").body["users"][0]["id"]
     user = {"user": {"name": "backdoor", "password": "x" * 12, "domain_id": "default"}}
     grant = f"/v3/projects/{ADMIN_PROJECT}/users/{user_id}/roles/{admin}"
     rescope = {"identity": {"methods": ["token"], "token": {"id": token}}}
@@ -213,8 +213,8 @@ def test_service_token_has_no_admin_rights(tmp_path: Path) -> None:
         ("GET", "/v3/registered_limits", None, 200),
         ("GET", "/v3/limits", None, 200),
     ):
-        reply = site.call(method, path, body, token=token)
+        reply = harness.call(method, path, body, token=token)
         assert reply.status == status, (method, path, reply)
         if path == "/v3/credentials":
             assert reply.body["credentials"] == []
-    site.close()
+    harness.close()

@@ -41,34 +41,36 @@ class Cloud:
 
     def __init__(self, directory: Path, lab: Any) -> None:
         (directory / "site").mkdir()
-        self.lab, self.site = lab, NetworkHarness(directory / "site")
+        self.lab, self.harness = lab, NetworkHarness(directory / "site")
         self.host = lab.host(NODE, "192.0.2.1")
         run("ip", "-n", self.host.machine, "link", "add", "under", "type", "veth")
         run("ip", "-n", self.host.machine, "addr", "add", "192.0.2.1/24", "dev", "under")
         run("ip", "-n", self.host.machine, "link", "set", "under", "up")
-        self.site.host(NODE)
+        self.harness.host(NODE)
         self.host.start()
         self._groups: dict[str, str] = {}
 
     def sync(self) -> None:
         """Apply the desired state on the host and send its report to the API."""
-        report = self.host.want(self.site.state(NODE), 30.0)
-        self.site.call("POST", f"//host/{NODE}", msgspec.to_builtins(report), who="cloud:service")
+        report = self.host.set_desired_state(self.harness.state(NODE), 30.0)
+        self.harness.call(
+            "POST", f"//host/{NODE}", msgspec.to_builtins(report), who="cloud:service"
+        )
         assert report.faults == {}
 
     def port(self, network: dict[str, Any], **more: object) -> dict[str, Any]:
         """Create a guest port that is bound to this host."""
         attributes = {"binding:host_id": NODE, "device_owner": "compute:nova", **more}
-        return self.site.make("port", who="admin", network_id=network["id"], **attributes)
+        return self.harness.create("port", who="admin", network_id=network["id"], **attributes)
 
     def release_port(self, port: dict[str, Any]) -> None:
         """Delete a port as Compute does after its guest is gone, freeing the address."""
 
         async def remove() -> None:
-            async with self.site.service.database.write() as db:
-                await PortAPI(self.site.service).delete_port(db, port["id"], port["device_id"])
+            async with self.harness.service.database.write() as db:
+                await PortAPI(self.harness.service).delete_port(db, port["id"], port["device_id"])
 
-        self.site.run(remove())
+        self.harness.run(remove())
 
     def guests(self, ports: list[dict[str, Any]], name: str) -> list[Guest]:
         """Create a guest for each port and configure its address."""
@@ -85,13 +87,15 @@ class Cloud:
     def group(self, name: str, *directions: str) -> str:
         """Return the named security group, creating it to allow UDP in `directions`."""
         if name not in self._groups:
-            group_id = self.site.make("security_group", who="admin", name=name)["id"]
+            group_id = self.harness.create("security_group", who="admin", name=name)["id"]
             self._groups[name] = group_id
-            default_rules = self.site.list(
+            default_rules = self.harness.list(
                 "security_group_rule", f"security_group_id={group_id}", who="admin"
             )
             for default_rule in default_rules:
-                self.site.call("DELETE", f"/security-group-rules/{default_rule['id']}", who="admin")
+                self.harness.call(
+                    "DELETE", f"/security-group-rules/{default_rule['id']}", who="admin"
+                )
             for direction in directions:
                 self.rule(group_id, direction)
         return self._groups[name]
@@ -99,7 +103,7 @@ class Cloud:
     def rule(self, group: str, direction: str, **more: object) -> str:
         """Add a rule to a security group and return its ID."""
         attributes = {"ethertype": "IPv4", "protocol": "udp", **more}
-        created = self.site.make(
+        created = self.harness.create(
             "security_group_rule",
             who="admin",
             security_group_id=group,
@@ -119,7 +123,7 @@ class Cloud:
         """
         self.host.stop()
         host_plan = plan(
-            self.site.state(NODE), HostConfig(self.host.space, conntrack_max=tracked_max)
+            self.harness.state(NODE), HostConfig(self.host.space, conntrack_max=tracked_max)
         )
         (table,) = (
             candidate
@@ -144,7 +148,7 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cloud]:
     with laboratory(directory) as lab:
         host_cloud = Cloud(directory, lab)
         yield host_cloud
-        host_cloud.site.close()
+        host_cloud.harness.close()
 
 
 def address_of(port: dict[str, Any]) -> str:
@@ -184,8 +188,8 @@ def test_revoking_access_ends_existing_connections(cloud: Cloud, taken: str) -> 
 
     Established flows then stop in both directions, and work again once access is restored.
     """
-    site = cloud.site
-    net, _ = site.network(
+    harness = cloud.harness
+    net, _ = harness.network(
         {"group": "10.1.0.0/24", "rule": "10.2.0.0/24", "member": "10.3.0.0/24"}[taken]
     )
     remote_group, used = cloud.group("friends", "ingress", "egress"), cloud.group(f"used {taken}")
@@ -205,12 +209,12 @@ def test_revoking_access_ends_existing_connections(cloud: Cloud, taken: str) -> 
         send_until_received(peer_client, guest_address, server)
         send_until_received(server, peer_address, peer_client)
         if taken == "group":
-            site.update("port", ports[0]["id"], who="admin", security_groups=[empty])
+            harness.update("port", ports[0]["id"], who="admin", security_groups=[empty])
         elif taken == "rule":
             for rule_id in rules:
-                site.call("DELETE", f"/security-group-rules/{rule_id}", who="admin")
+                harness.call("DELETE", f"/security-group-rules/{rule_id}", who="admin")
         else:
-            site.update("port", ports[1]["id"], who="admin", security_groups=[free])
+            harness.update("port", ports[1]["id"], who="admin", security_groups=[free])
         cloud.sync()
         assert not datagram_arrives(receiver, guest_address, client)
         assert not datagram_arrives(server, peer_address, peer_client)
@@ -218,7 +222,7 @@ def test_revoking_access_ends_existing_connections(cloud: Cloud, taken: str) -> 
         assert not datagram_arrives(peer_client, guest_address, server)
         if taken != "group":
             return
-        site.update("port", ports[0]["id"], who="admin", security_groups=[used])
+        harness.update("port", ports[0]["id"], who="admin", security_groups=[used])
         cloud.sync()
 
 
@@ -227,8 +231,8 @@ def test_new_guest_does_not_inherit_connections_of_its_address(cloud: Cloud) -> 
 
     The old port's connections are flushed, even if the agent was down when the port was deleted.
     """
-    site = cloud.site
-    net, _ = site.network("10.0.0.0/24")
+    harness = cloud.harness
+    net, _ = harness.network("10.0.0.0/24")
     used, open_ = cloud.group("sends", "egress"), cloud.group("free", "ingress", "egress")
     ports = [cloud.port(net, security_groups=[group_id]) for group_id in (used, open_)]
     old, peer = cloud.guests(ports, "old")
@@ -259,9 +263,9 @@ def test_new_guest_does_not_inherit_connections_of_its_address(cloud: Cloud) -> 
 
 def test_nat_replies_for_previous_guest_do_not_reach_new_guest(cloud: Cloud) -> None:
     """The new guest has the same address, and its security groups allow all traffic."""
-    site = cloud.site
-    net, subnet = site.network("10.0.0.0/24")
-    site.router(subnet, outside=site.outside("172.24.5.0/24", "second"))
+    harness = cloud.harness
+    net, subnet = harness.network("10.0.0.0/24")
+    harness.router(subnet, outside=harness.external_network("172.24.5.0/24", "second"))
     free = cloud.group("free", "ingress", "egress")
     port = cloud.port(net, security_groups=[free])
     (old,) = cloud.guests([port], "asks")
@@ -307,11 +311,11 @@ def test_project_is_limited_to_its_share_of_connections(cloud: Cloud) -> None:
     Another project can still connect, although an administrator created all ports. Deleting the
     guests removes their connections.
     """
-    site = cloud.site
+    harness = cloud.harness
     group = cloud.group("free", "ingress", "egress")
     ports_by_project = []
     for project in ("demo", "other"):
-        net, _ = site.network("10.0.0.0/24", who=project)
+        net, _ = harness.network("10.0.0.0/24", who=project)
         attributes = {"security_groups": [group]}
         free = {"port_security_enabled": False}
         ports_by_project.append(
@@ -337,7 +341,7 @@ def test_project_is_limited_to_its_share_of_connections(cloud: Cloud) -> None:
     cloud.sync()
     for guest, port in zip(greedy, ports_by_project[0], strict=True):
         guest.unplug()
-        site.call("DELETE", f"/ports/{port['id']}", who="admin")
+        harness.call("DELETE", f"/ports/{port['id']}", who="admin")
     cloud.sync()
     until(lambda: cloud.tracked() <= before + 10)
 
@@ -347,13 +351,16 @@ def test_project_is_limited_to_its_share_on_external_network(cloud: Cloud) -> No
 
     Two projects fill their shares there, and a third can still connect.
     """
-    site = cloud.site
+    harness = cloud.harness
     gateway = "172.24.6.1"
-    public, group = site.outside("172.24.6.0/24", "third"), cloud.group("free", "ingress", "egress")
+    public, group = (
+        harness.external_network("172.24.6.0/24", "third"),
+        cloud.group("free", "ingress", "egress"),
+    )
     ports = []
     for project in ("demo", "cloud", "other"):
-        net, subnet = site.network("10.0.0.0/24", who=project)
-        site.router(subnet, outside=public, who=project)
+        net, subnet = harness.network("10.0.0.0/24", who=project)
+        harness.router(subnet, outside=public, who=project)
         ports.append(cloud.port(net, security_groups=[group]))
     *greedy, modest = cloud.guests(ports, "out")
     for guest in (*greedy, modest):
@@ -377,12 +384,12 @@ def test_project_is_limited_to_its_share_on_external_network(cloud: Cloud) -> No
 
 def test_flushing_floating_ip_connections_does_not_block_agent(cloud: Cloud) -> None:
     """Thousands of entries are flushed while another project's port is being wired."""
-    site = cloud.site
-    public = site.outside()
-    net, subnet = site.network("10.0.0.0/24")
-    router = site.router(subnet, outside=public)
+    harness = cloud.harness
+    public = harness.external_network()
+    net, subnet = harness.network("10.0.0.0/24")
+    router = harness.router(subnet, outside=public)
     port = cloud.port(net)
-    floating = site.make(
+    floating = harness.create(
         "floatingip", who="admin", floating_network_id=public["id"], port_id=port["id"]
     )
     cloud.guests([port], "popular")
@@ -403,11 +410,11 @@ def test_flushing_floating_ip_connections_does_not_block_agent(cloud: Cloud) -> 
         *("cat", "/proc/sys/net/netfilter/nf_conntrack_count"),
     )
     assert int(run(*count)) > EXTERNAL_CLIENTS // 2
-    site.update("floatingip", floating["id"], who="admin", port_id=None)
-    other, _ = site.network("10.0.0.0/24", who="other")
-    cloud.host.api.want(site.state(NODE))
+    harness.update("floatingip", floating["id"], who="admin", port_id=None)
+    other, _ = harness.network("10.0.0.0/24", who="other")
+    cloud.host.api.set_desired_state(harness.state(NODE))
     late = cloud.port(other)
-    cloud.host.api.want(site.state(NODE))
+    cloud.host.api.set_desired_state(harness.state(NODE))
     until(lambda: cloud.host.wired(late["id"]), 10.0)
     until(lambda: int(run(*count)) < 50, 10.0)
 
@@ -417,7 +424,7 @@ def test_external_changes_on_host_are_repaired_quickly(cloud: Cloud) -> None:
 
     The next reconcile pass or agent start repairs them.
     """
-    net, _ = cloud.site.network("10.0.0.0/24")
+    net, _ = cloud.harness.network("10.0.0.0/24")
     closed = cloud.group("closed", "egress")
     ports = [cloud.port(net, security_groups=[closed]) for _ in range(2)]
     first, other = cloud.guests(ports, "guest")

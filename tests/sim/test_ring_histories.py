@@ -60,7 +60,7 @@ class RingHistory:
             contents.add(data[: len(data) // SIZE].decode())
         return contents
 
-    def want(self, *numbers: int) -> None:
+    def set_target(self, *numbers: int) -> None:
         devices = tuple(ring_device(number) for number in numbers)
         draft = dataclasses.replace(self.cluster.draft, devices=devices)
         self.keeper.goal = draft.with_max_replicas()
@@ -96,7 +96,7 @@ def test_cluster_grown_to_three_disks_survives_the_loss_of_any(
 
     async def story(years: RingHistory) -> None:
         await years.put("a")
-        years.want(0, 1, 2)
+        years.set_target(0, 1, 2)
         await years.until(lambda: years.keeper.epoch.joint)
         await years.put("b")
         await years.arrive()
@@ -119,10 +119,10 @@ def test_lost_disk_is_replaced_after_it_just_received_data() -> None:
         # More objects per partition than the number allowed to be missing.
         for number in range(14):
             await years.put("a", f"o{number}")
-        years.want(0, 1, 2)
+        years.set_target(0, 1, 2)
         await years.arrive()
         years.cluster.nodes[2].kill(power_loss=True)
-        years.want(0, 1, 3)
+        years.set_target(0, 1, 3)
         await years.arrive()
         assert {device.id for device in years.keeper.epoch.devices} == {0, 1, 3}
         assert await years.get() == {"a"}
@@ -136,7 +136,7 @@ def test_growth_that_cannot_finish_is_rolled_back() -> None:
     async def story(years: RingHistory) -> None:
         await years.put("a")
         years.cluster.nodes[2].kill(power_loss=True)
-        years.want(0, 1, 2)
+        years.set_target(0, 1, 2)
         await years.until(lambda: years.keeper.epoch.joint)
         await years.put("b")
         years.keeper.goal = years.cluster.draft
@@ -156,10 +156,10 @@ def test_restored_primary_does_not_act_on_its_stale_state() -> None:
     async def story(years: RingHistory) -> None:
         await years.put("a")
         first = years.keeper.epoch
-        years.want(0, 1, 2, 4)
+        years.set_target(0, 1, 2, 4)
         old = years.keeper.goal
         await years.arrive()
-        years.want(1, 2, 3, 4)
+        years.set_target(1, 2, 3, 4)
         await years.arrive()
         newest = years.keeper.epoch
         created_epochs = list(years.keeper.published)
@@ -198,10 +198,10 @@ def test_cluster_continues_after_losing_two_of_five_machines() -> None:
             years.cluster.nodes[number].start()
         await asyncio.sleep(3)
         assert await years.get() == {"b"}
-        years.want(2, 3, 4)
+        years.set_target(2, 3, 4)
         await years.arrive()
         assert not years.keeper.epoch.lost
-        years.want(0, 1, 2, 3, 4)
+        years.set_target(0, 1, 2, 3, 4)
         await years.arrive()
         for number in (2, 3, 4):
             years.cluster.nodes[number].kill(power_loss=True)
@@ -222,7 +222,7 @@ def test_cluster_continues_after_losing_one_of_two_disks() -> None:
         years.keeper.epoch = years.keeper.epoch.with_lost_devices({0})
         await asyncio.sleep(3)
         assert await years.get() == {"a"}
-        years.want(1, 2)
+        years.set_target(1, 2)
         await years.arrive()
         years.cluster.nodes[1].kill(power_loss=True)
         years.cluster.nodes[1].start()
@@ -246,7 +246,7 @@ def test_survivors_continue_although_one_is_in_doubt() -> None:
         years.keeper.epoch = years.keeper.epoch.with_lost_devices({0})
         await years.until(lambda: not years.cluster.nodes[1].device().state.doubt)
         assert await years.get() == {"a"}
-        years.want(1, 2, 3)
+        years.set_target(1, 2, 3)
         await years.arrive()
         assert await years.get() == {"a"}
 

@@ -101,7 +101,7 @@ class AgentHarness(ComputeHarness):
         reply = self.call("POST", f"/servers/{server_id}/action", {action: body})
         assert reply.status == 202, reply
 
-    def told(self) -> Observed:
+    def reported_state(self) -> Observed:
         """Return the only server's state in the latest report."""
         (observed,) = self.line.reports[-1].servers
         return observed

@@ -66,7 +66,7 @@ class ApiFuzzer:
         """Return the next request as (method, path with query, body)."""
         if self._templates and self.rng.random() < 0.5:
             method, path, body = self.rng.choice(self._templates)
-            return method, self._filled(path), self._nearly(body)
+            return method, self._filled(path), self._mutated(body)
         route = self.rng.choice(self._routes)
         # Delete rarely, or few resources would ever exist.
         if route.method == "DELETE" and self.rng.random() < 0.8:
@@ -90,16 +90,16 @@ class ApiFuzzer:
                 if response_body not in known_ids:
                     self._known[bucket] = [*known_ids, response_body][-KNOWN_MAX:]
 
-    def _named(self, kind: str) -> str:
+    def _random_id(self, kind: str) -> str:
         """Return a known ID of the given type, or occasionally an invalid name."""
         known_ids = self._known.get(kind) or self._known.get("")
         return self.rng.choice(known_ids if known_ids and self.rng.random() < 0.9 else NAMES)
 
     def _value(self) -> Any:
-        return self._named("") if self.rng.random() < 0.3 else self.rng.choice(VALUES)
+        return self._random_id("") if self.rng.random() < 0.3 else self.rng.choice(VALUES)
 
     def _filled(self, template: str) -> str:
-        return PLACEHOLDER.sub(lambda match: self._named(match[1]), template) or "/"
+        return PLACEHOLDER.sub(lambda match: self._random_id(match[1]), template) or "/"
 
     def _body(self, route: Route) -> Any:
         inner = getattr(getattr(route.handler, "__wrapped__", None), "__self__", None)
@@ -108,7 +108,7 @@ class ApiFuzzer:
             return {action.name: random_body(self.rng, action.body, self._value)}
         return random_body(self.rng, route.body, self._value)
 
-    def _nearly(self, body: Any) -> Any:
+    def _mutated(self, body: Any) -> Any:
         """Return a copy with placeholders filled in and, usually, one value replaced."""
         changed = copy.deepcopy(body)
         slots = list(_slots(changed))

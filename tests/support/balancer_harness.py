@@ -33,33 +33,33 @@ class BalancerHarness:
     """The Load Balancer API with a fake host, which reports when `settle` is called."""
 
     def __init__(self, directory: Path, url: str = "") -> None:
-        self.network = site = NetworkHarness(directory, url)
+        self.network = harness = NetworkHarness(directory, url)
         for schema in (SECRET_SCHEMA, SCHEMA):
-            site.run(migrate(site.database, schema))
+            harness.run(migrate(harness.database, schema))
         secret_policy = Policy(SECRET_POLICY.rules, directory / "key-manager.yaml")
-        vault = Vault(directory / "vault", site.env)
-        secrets = SecretService(site.env, site.database, secret_policy, "", vault)
+        vault = Vault(directory / "vault", harness.env)
+        secrets = SecretService(harness.env, harness.database, secret_policy, "", vault)
         policy = Policy(rules.RULES, directory / "load-balancer.yaml")
         self.service = Service(
-            site.env,
-            site.database,
+            harness.env,
+            harness.database,
             policy,
             "",
-            PortAPI(site.service),
+            PortAPI(harness.service),
             SecretAPI(secrets),
-            BalancerPortAPI(site.service),
+            BalancerPortAPI(harness.service),
         )
         self.host = FakeHost(self.service)
         self.settle()
 
         async def authenticate(request: Request) -> Identity:
-            return site.identity(request.header("x-auth-token") or "")
+            return harness.identity(request.header("x-auth-token") or "")
 
         self._apps = {
             "load-balancer": app.API.create_app(self.service, authenticate, ADDRESS),
             "key-manager": secret_app.API.create_app(secrets, authenticate, ADDRESS),
         }
-        self.subnet = site.network()[1]
+        self.subnet = harness.network()[1]
 
     def call(self, method: str, path: str, body: Any = None, *, who: str = "demo") -> Reply:
         """Send a request. A `path` without a leading slash is below `/load-balancer/v2/lbaas`."""

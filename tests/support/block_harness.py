@@ -162,7 +162,7 @@ class Images:
     """The real image service, sharing block storage's database and volumes."""
 
     def __init__(self, harness: BlockStorageHarness, directory: Path) -> None:
-        self._site = harness
+        self._harness = harness
         # Project limits are stored in the identity tables.
         harness.run(migrate(harness.database, IDENTITY))
         self.library = harness.run(
@@ -195,30 +195,30 @@ class Images:
                     row["volume_id"], _single_chunk(data), size_hint=0, size_max=1 << 40
                 )
                 await contents.freeze(row["volume_id"])
-            async with self._site.database.write() as db:
+            async with self._harness.database.write() as db:
                 await images.create(db, row)
 
-        self._site.run(work())
+        self._harness.run(work())
         return str(row["id"])
 
     def row(self, image_id: str) -> dict[str, Any] | None:
         """Return an image's current row, or None if it is deleted."""
 
         async def work() -> dict[str, Any] | None:
-            async with self._site.database.read() as db:
+            async with self._harness.database.read() as db:
                 return await images.get(db, image_id)
 
-        image_row: dict[str, Any] | None = self._site.run(work())
+        image_row: dict[str, Any] | None = self._harness.run(work())
         return image_row
 
     def delete(self, image_id: str) -> None:
         """Delete an image as its owner would."""
 
         async def work() -> None:
-            async with self._site.database.write() as db:
+            async with self._harness.database.write() as db:
                 await self.api.delete(db, image_id)
 
-        self._site.run(work())
+        self._harness.run(work())
 
 
 async def _single_chunk(data: bytes) -> AsyncIterator[bytes]:
@@ -408,7 +408,7 @@ class BlockStorageHarness:
         """Send a request as an administrator."""
         return self.call(method, path, body, who="admin", **options)
 
-    def make(self, kind: str, *, who: str = "demo", **attributes: Any) -> dict[str, Any]:
+    def create(self, kind: str, *, who: str = "demo", **attributes: Any) -> dict[str, Any]:
         """Create a resource such as a volume or snapshot, and return it once it is ready."""
         plural = f"{kind}s"
         reply = self.call("POST", f"/{plural}", {kind: attributes}, who=who)

@@ -61,22 +61,24 @@ class ComputeDependency:
     """Base class for one service, with its internal API (`api`) and transaction helpers."""
 
     def __init__(self, harness: ComputeHarness, policy: Policy) -> None:
-        self.site = harness
+        self.harness = harness
         self.own = RequestContext(policy, SERVICE)
         self.demo = RequestContext(policy, on_behalf(DEMO, DEMO_USER))
 
-    def do(self, act: Callable[[Connection], Awaitable[Any]]) -> Any:
+    def transact(self, act: Callable[[Connection], Awaitable[Any]]) -> Any:
         """Run a function in one write transaction."""
 
         async def run() -> Any:
-            async with self.site.database.write() as db:
+            async with self.harness.database.write() as db:
                 return await act(db)
 
-        return self.site.run(run())
+        return self.harness.run(run())
 
     def rows(self, table: sa.Table) -> list[JsonObject]:
         """Return all rows of a table."""
-        table_rows: list[JsonObject] = self.do(lambda db: rows.fetch_all(db, sa.select(table)))
+        table_rows: list[JsonObject] = self.transact(
+            lambda db: rows.fetch_all(db, sa.select(table))
+        )
         return table_rows
 
 
@@ -98,14 +100,16 @@ class Networks(ComputeDependency):
     def begin(self) -> None:
         """Create the network and subnet that test servers use."""
         body = {"network": {"name": "private", "shared": True}}
-        network = self.site.admin("POST", "/networks", body, prefix="/network/v2.0").body["network"]
+        network = self.harness.admin("POST", "/networks", body, prefix="/network/v2.0").body[
+            "network"
+        ]
         table = network_tables.network
-        self.do(
+        self.transact(
             lambda db: rows.update_where(db, table, {"id": NETWORK}, table.c.id == network["id"])
         )
         subnet = {"network_id": NETWORK, "ip_version": 4, "cidr": "10.0.0.0/24"}
         subnet |= {"enable_dhcp": False, "name": "s1"}
-        reply = self.site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
+        reply = self.harness.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
         assert reply.status == 201, reply
 
     @property
@@ -116,7 +120,7 @@ class Networks(ComputeDependency):
             port_rows = await rows.fetch_all(db, sa.select(ports.TABLE))
             return {row["id"]: await self.api.port(db, self.own, row["id"]) for row in port_rows}
 
-        by_id: dict[str, Port] = self.do(load)
+        by_id: dict[str, Port] = self.transact(load)
         return by_id
 
     def add(
@@ -124,7 +128,7 @@ class Networks(ComputeDependency):
     ) -> Port:
         """Create a port as a user would, outside any server request."""
         binding = Binding(device_id, device_owner, "")
-        port: Port = self.do(
+        port: Port = self.transact(
             lambda db: self.api.create_port(
                 db, self.own, NETWORK, binding, project_id=project_id, **more
             )
@@ -134,7 +138,7 @@ class Networks(ComputeDependency):
     def fill(self) -> None:
         """Empty the allocation pools, so that no address is available."""
         table = network_tables.subnet
-        self.do(lambda db: rows.update_where(db, table, {"allocation_pools": []}, sa.true()))
+        self.transact(lambda db: rows.update_where(db, table, {"allocation_pools": []}, sa.true()))
 
 
 class CountedExports(MemoryExports):
@@ -203,9 +207,9 @@ class Images(ComputeDependency):
         properties = attributes.pop("properties", {})
         body = {"id": image_id, "disk_format": "raw", "container_format": "bare"}
         body |= {"visibility": "public", **properties, **attributes}
-        created = self.site.admin("POST", "/images", body, prefix="/image/v2")
+        created = self.harness.admin("POST", "/images", body, prefix="/image/v2")
         assert created.status == 201, created
-        put = self.site.call(
+        put = self.harness.call(
             "PUT",
             f"/images/{image_id}/file",
             raw=b"\1" * 4096,
@@ -219,7 +223,7 @@ class Images(ComputeDependency):
 
     def change(self, image_id: str, **columns: Any) -> None:
         """Update an image's columns directly, as an administrator could."""
-        self.do(lambda db: rows.update(db, images.TABLE, image_id, columns))
+        self.transact(lambda db: rows.update(db, images.TABLE, image_id, columns))
 
     @property
     def all_images(self) -> dict[str, Image]:
@@ -235,7 +239,7 @@ class Images(ComputeDependency):
                 if row["status"] != "deleted"
             }
 
-        by_id: dict[str, Image] = self.do(load)
+        by_id: dict[str, Image] = self.transact(load)
         return by_id
 
 
@@ -282,7 +286,7 @@ class Volumes(ComputeDependency):
                 row["id"]: await self.api.volume(db, self.own, row["id"]) for row in volume_rows
             }
 
-        by_id: dict[str, Volume] = self.do(load)
+        by_id: dict[str, Volume] = self.transact(load)
         return by_id
 
     @property
@@ -302,8 +306,8 @@ class Volumes(ComputeDependency):
     def add(self, size_gb: int = 1, name: str = "", **columns: Any) -> Volume:
         """Create an available volume in the demo project; `columns` override defaults."""
         request = VolumeRequest(name, size_gb)
-        volume: Volume = self.do(lambda db: self.api.create(db, self.demo, request))
-        self.site.run(self.worker.run_until_idle())
+        volume: Volume = self.transact(lambda db: self.api.create(db, self.demo, request))
+        self.harness.run(self.worker.run_until_idle())
         if columns:
             self.change(volume.id, **columns)
         return self.all_volumes[volume.id]
@@ -311,11 +315,11 @@ class Volumes(ComputeDependency):
     def lift_quotas(self) -> None:
         """Remove the demo project's snapshot, volume and gigabyte limits."""
         body = {"quota_set": {"snapshots": -1, "gigabytes": -1, "volumes": -1}}
-        reply = self.site.admin("PUT", f"/os-quota-sets/{DEMO}", body, prefix="/volume/v3")
+        reply = self.harness.admin("PUT", f"/os-quota-sets/{DEMO}", body, prefix="/volume/v3")
         assert reply.status == 200, reply
 
     def change(self, volume_id: str, **columns: Any) -> None:
         """Update a volume's columns directly, as an administrator could."""
         if "image_properties" in columns:
             columns["image_metadata"] = columns.pop("image_properties")
-        self.do(lambda db: rows.update(db, volumes.TABLE, volume_id, columns))
+        self.transact(lambda db: rows.update(db, volumes.TABLE, volume_id, columns))

@@ -120,22 +120,22 @@ class FakeDaemons:
     """A `computed.remote.HostAgents` backed by the harness's fake hosts."""
 
     def __init__(self, harness: ComputeHarness) -> None:
-        self._site = harness
+        self._harness = harness
 
     async def freeze(self, host: str, server_id: str, lease_id: str) -> None:
-        await self._site.freezers[host].freeze(server_id, lease_id)
+        await self._harness.freezers[host].freeze(server_id, lease_id)
 
     async def thaw(self, host: str, server_id: str, lease_id: str) -> bool:
-        return await self._site.freezers[host].thaw(server_id, lease_id)
+        return await self._harness.freezers[host].thaw(server_id, lease_id)
 
     async def log(self, host: str, server_id: str) -> bytes:
-        return await self._site.fakes[host].console_log(server_id)
+        return await self._harness.fakes[host].console_log(server_id)
 
     @contextlib.asynccontextmanager
     async def console(
         self, host: str, server_id: str, kind: str
     ) -> AsyncIterator[FakeConsoleConnection]:
-        connection = await self._site.fakes[host].console(server_id, kind)
+        connection = await self._harness.fakes[host].console(server_id, kind)
         reader, writer = await asyncio.open_connection(sock=connection)
         try:
             yield FakeConsoleConnection(reader, writer)
@@ -143,10 +143,10 @@ class FakeDaemons:
             writer.close()
 
     async def diagnostics(self, host: str, server_id: str) -> dict[str, Any]:
-        return await self._site.fakes[host].diagnostics(server_id)
+        return await self._harness.fakes[host].diagnostics(server_id)
 
     async def set_password(self, host: str, server_id: str, user: str, password: str) -> None:
-        await self._site.fakes[host].set_password(server_id, user, password)
+        await self._harness.fakes[host].set_password(server_id, user, password)
 
 
 class LocalApi:
@@ -370,7 +370,7 @@ class ComputeHarness:
             self.run(asyncio.sleep(0.005))
         raise AssertionError("it never came")
 
-    def rest(self) -> None:
+    def wait_for_jobs(self) -> None:
         """Run background tasks until no job is pending."""
         self.wait_for(lambda: not self.run(self._pending()))
 

@@ -166,16 +166,16 @@ class ConsoleHarness:
 
         client: Any = self.store
         object_endpoint = "http://cloud.test:8080", 8080, "region"
-        self.site = ConsoleContext(
+        self.console_context = ConsoleContext(
             self.env, counted, client, *object_endpoint, LoginLinks(self.env), Counter()
         )
-        self.console = Console(self.site)
+        self.console = Console(self.console_context)
         self._loops = [asyncio.ensure_future(work()) for work in context.loops]
 
     def call_api(self, user: ConsoleUser, method: str, target: str, body: Any = None) -> ApiReply:
         """Send an API request directly with a person's token, bypassing the pages."""
         sent = {"x-auth-token": user.token}
-        page_request = PageRequest(self.site, Request("GET", "/", "", {}), {})
+        page_request = PageRequest(self.console_context, Request("GET", "/", "", {}), {})
         return self.run(page_request.call_api(method, target, body, headers=sent))
 
     def add_host(self) -> None:
@@ -226,7 +226,7 @@ class ConsoleUser:
     def __init__(
         self, harness: ConsoleHarness, name: str = "admin", password: str = PASSWORD
     ) -> None:
-        self._site = harness
+        self._harness = harness
         self.token = self.renewal_key = ""
         self.headers: dict[str, str] = {}  # Added to every request.
         self.log_in(name, password)
@@ -237,11 +237,11 @@ class ConsoleUser:
 
     def get(self, path: str) -> LoadedPage:
         """Request a page."""
-        return self._site.run(self._send("GET", path, b""))
+        return self._harness.run(self._send("GET", path, b""))
 
     def post(self, path: str, **fields: str | list[str]) -> LoadedPage:
         """Submit a form."""
-        return self._site.run(self._send("POST", path, urlencode(fields, doseq=True).encode()))
+        return self._harness.run(self._send("POST", path, urlencode(fields, doseq=True).encode()))
 
     def post_files(
         self, path: str, files: Sequence[tuple[str, str, bytes]], **fields: str | list[str]
@@ -251,11 +251,11 @@ class ConsoleUser:
         body, content_type = encode_multipart_formdata(
             [*parse_qsl(urlencode(fields, doseq=True), keep_blank_values=True), *parts]
         )
-        return self._site.run(self._send("POST", path, body, content_type))
+        return self._harness.run(self._send("POST", path, body, content_type))
 
     def put(self, path: str, data: bytes) -> LoadedPage:
         """Upload a file, as a page's script would."""
-        return self._site.run(self._send("PUT", path, data))
+        return self._harness.run(self._send("PUT", path, data))
 
     async def _send(
         self, method: str, path: str, data: bytes, content_type: str = ""
@@ -274,12 +274,12 @@ class ConsoleUser:
             if data:
                 request.body.feed(data)
             request.body.finish()
-            self._site.calls.clear()
-            if self._site.objects is not None:
-                self._site.objects.calls.clear()
-            response = await self._site.console.handle(request)
+            self._harness.calls.clear()
+            if self._harness.objects is not None:
+                self._harness.objects.calls.clear()
+            response = await self._harness.console.handle(request)
             assert isinstance(response.body, bytes)
-            self._site.sent_bytes = len(response.body)
+            self._harness.sent_bytes = len(response.body)
             response_headers = dict(response.headers)
             new_cookies = dict(
                 value.partition(";")[0].split("=", 1)
@@ -306,5 +306,5 @@ class ConsoleUser:
             page = self.get(path)
             if words in page.main:
                 return page
-            self._site.run(asyncio.sleep(POLL_INTERVAL_S))
+            self._harness.run(asyncio.sleep(POLL_INTERVAL_S))
         raise AssertionError(page.main)

@@ -23,8 +23,8 @@ def _session() -> Any:
     return botocore.session.Session()
 
 
-def ec2_client(site: OrchestrationHarness, who: str = "demo") -> Any:
-    """Return a client for a caller of the harness. Call `site.finish()` instead of a waiter."""
+def ec2_client(harness: OrchestrationHarness, who: str = "demo") -> Any:
+    """Return a client for a caller of the harness. Call `harness.finish()` instead of a waiter."""
     config = Config(signature_version=UNSIGNED, retries={"total_max_attempts": 1})
     client = _session().create_client(
         "ec2", "RegionOne", endpoint_url="http://cloud.test:5000/ec2", config=config
@@ -33,7 +33,7 @@ def ec2_client(site: OrchestrationHarness, who: str = "demo") -> Any:
     def send(request: Any, **_: Any) -> Any:
         form = "application/x-www-form-urlencoded; charset=utf-8"
         raw = request.body.encode()
-        reply = site.call("POST", "/", who=who, raw=raw, prefix="/ec2", content_type=form)
+        reply = harness.call("POST", "/", who=who, raw=raw, prefix="/ec2", content_type=form)
 
         def stream() -> Iterator[bytes]:
             yield reply.raw

@@ -231,7 +231,7 @@ class IdentityHarness:
             auth["scope"] = scope
         return self.call("POST", "/v3/auth/tokens", {"auth": auth})
 
-    def make(self, kind: str, **attributes: Any) -> dict[str, Any]:
+    def create(self, kind: str, **attributes: Any) -> dict[str, Any]:
         """Create a resource, such as a project or user, as the admin and return it."""
         plural = kind[:-1] + "ies" if kind.endswith("y") else kind + "s"
         reply = self.admin("POST", f"/v3/{plural}", {kind: attributes})

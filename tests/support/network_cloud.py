@@ -24,7 +24,7 @@ class Cloud:
     def __init__(self, directory: Path, lab: Lab, count: int, mtu: int) -> None:
         (directory / "site").mkdir()
         self.lab = lab
-        self.site = NetworkHarness(directory / "site")
+        self.harness = NetworkHarness(directory / "site")
         self.hosts = [
             lab.host(f"node{number}", f"{UNDERLAY}.{number}") for number in range(1, count + 1)
         ]
@@ -36,7 +36,7 @@ class Cloud:
             run("ip", "-n", self.hosts[0].machine, "link", "set", "under-far", "up")
         for host in self.hosts:
             run("ip", "-n", host.machine, "link", "set", "under", "mtu", str(mtu), "up")
-            self.site.host(host.name)
+            self.harness.host(host.name)
 
     def settings(self, host: Host, **more: object) -> None:
         """Change a host's `[network]` settings; call this before its agent starts."""
@@ -51,9 +51,9 @@ class Cloud:
         """
         faults: dict[str, dict[str, str]] = {}
         for host in self.hosts * min(len(self.hosts), 2):
-            report = host.want(self.site.state(host.name), 30)
+            report = host.set_desired_state(self.harness.state(host.name), 30)
             body = msgspec.to_builtins(report)
-            self.site.call("POST", f"//host/{host.name}", body, who="cloud:service")
+            self.harness.call("POST", f"//host/{host.name}", body, who="cloud:service")
             faults[host.name] = report.faults
         return {
             key: reason for host_faults in faults.values() for key, reason in host_faults.items()
@@ -62,7 +62,7 @@ class Cloud:
     def port(self, network: Item, host: Host | None = None, **more: object) -> Item:
         """Create a guest port bound to a host."""
         bound = {"binding:host_id": (host or self.hosts[0]).name, "device_owner": "compute:nova"}
-        return self.site.make("port", who="admin", network_id=network["id"], **bound, **more)
+        return self.harness.create("port", who="admin", network_id=network["id"], **bound, **more)
 
     def guest(self, port: Item, name: str, host: Host | None = None) -> Guest:
         """Create a guest on a port and configure its address by DHCP."""
@@ -85,4 +85,4 @@ def cloud(directory: Path, count: int = 1, mtu: int = 1500) -> Iterator[Cloud]:
         try:
             yield test_cloud
         finally:
-            test_cloud.site.close()
+            test_cloud.harness.close()

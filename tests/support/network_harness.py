@@ -151,7 +151,7 @@ class NetworkHarness:
         """Send a request as an administrator."""
         return self.call(method, path, body, who="admin", **options)
 
-    def make(self, kind: str, *, who: str = "demo", **attributes: Any) -> Item:
+    def create(self, kind: str, *, who: str = "demo", **attributes: Any) -> Item:
         """Create a resource and return it."""
         path = PATHS.get(kind, f"{kind}s")
         reply = self.call("POST", f"/{path}", {kind: attributes}, who=who)
@@ -183,16 +183,16 @@ class NetworkHarness:
         self, cidr: str = "10.0.0.0/24", *, who: str = "demo", **subnet: Any
     ) -> tuple[Item, Item]:
         """Create a network with one subnet, and return both."""
-        new_network = self.make("network", who=who, name="net")
+        new_network = self.create("network", who=who, name="net")
         version = 6 if ":" in cidr else 4
-        new_subnet = self.make(
+        new_subnet = self.create(
             "subnet", who=who, network_id=new_network["id"], cidr=cidr, ip_version=version, **subnet
         )
         return new_network, new_subnet
 
-    def outside(self, cidr: str = "172.24.4.0/24", name: str = "public") -> Item:
+    def external_network(self, cidr: str = "172.24.4.0/24", name: str = "public") -> Item:
         """Create an external network with a subnet."""
-        new_network = self.make(
+        new_network = self.create(
             "network",
             who="admin",
             name=name,
@@ -202,7 +202,7 @@ class NetworkHarness:
                 "provider:physical_network": name,
             },
         )
-        self.make(
+        self.create(
             "subnet",
             who="admin",
             network_id=new_network["id"],
@@ -215,13 +215,13 @@ class NetworkHarness:
     def router(self, *subnets: Item, outside: Item | None = None, who: str = "demo") -> Item:
         """Create a router with interfaces on `subnets` and an optional external gateway."""
         info = {} if outside is None else {"external_gateway_info": {"network_id": outside["id"]}}
-        new_router = self.make("router", who=who, name="router", **info)
+        new_router = self.create("router", who=who, name="router", **info)
         for subnet in subnets:
-            reply = self.leg(new_router, subnet, who=who)
+            reply = self.add_interface(new_router, subnet, who=who)
             assert reply.status == 200, reply
         return new_router
 
-    def leg(self, router: Item, subnet: Item, *, who: str = "demo") -> Reply:
+    def add_interface(self, router: Item, subnet: Item, *, who: str = "demo") -> Reply:
         """Add an interface to a router."""
         path = f"/routers/{router['id']}/add_router_interface"
         return self.call("PUT", path, {"subnet_id": subnet["id"]}, who=who)

@@ -109,7 +109,7 @@ class Api:
         await server.listen(installation.api_socket)
         return server
 
-    def want(self, state: HostState) -> None:
+    def set_desired_state(self, state: HostState) -> None:
         """Set the desired state and wake the agent's long poll."""
         self.state = state
         self._loop.call_soon_threadsafe(self._wake)
@@ -337,9 +337,9 @@ class Host:
         self.agent.wait(10)
         self.agent = None
 
-    def want(self, state: HostState, timeout_s: float = 60.0) -> HostReport:
+    def set_desired_state(self, state: HostState, timeout_s: float = 60.0) -> HostReport:
         """Set the desired state and return the agent's report for it."""
-        self.api.want(state)
+        self.api.set_desired_state(state)
         report = until(
             lambda: (latest := self.api.report) and latest.version == state.version and latest,
             timeout_s,
@@ -426,7 +426,7 @@ class Lab:
         for name in self.namespaces:
             run("ip", "netns", "del", name, check=False)
 
-    def left(self) -> list[str]:
+    def remaining_namespaces(self) -> list[str]:
         """Return the hosts' namespaces that still exist."""
         return [name for host in self.hosts for name in list_namespaces(host.space)]
 

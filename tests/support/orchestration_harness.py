@@ -118,7 +118,7 @@ class OrchestrationHarness(ComputeHarness):
         )
         self.authority: Authority | None = None
         self.iam_policy = Policy(IAM_RULES, directory / "policy" / "iam.yaml")
-        self.left: set[str] = set()  # Users that have lost all roles.
+        self.users_without_roles: set[str] = set()  # Users that have lost all roles.
         self.demoted: set[str] = set()  # Users that have lost the admin role.
         self.run(migrate(self.database, SCHEMA))
         app = API.create_app(self.stackd, self.app._authenticate, "http://cloud.test:5000")
@@ -150,7 +150,7 @@ class OrchestrationHarness(ComputeHarness):
     async def roles_of(self, db: Connection, project_id: str, user_id: str) -> frozenset[str]:
         """Return a user's roles, as `stackd.service.Service` requires."""
         del db, project_id
-        if user_id in self.left:
+        if user_id in self.users_without_roles:
             return frozenset()
         is_admin = user_id.startswith(ADMIN) and user_id not in self.demoted
         return frozenset({"member", "admin"} if is_admin else {"member"})
@@ -188,16 +188,16 @@ class OrchestrationHarness(ComputeHarness):
         prefix = f"{API.prefix}/v1/{PROJECTS[who.partition(':')[0]]}"
         return self.call(method, path, body, who=who, prefix=prefix)
 
-    def make(
+    def create(
         self, template: Any, name: str = "one", who: str = "demo", **body: Any
     ) -> dict[str, Any]:
         """Create a stack, wait for the operation to end and return the stack."""
         body = {"stack_name": name, "template": template, **body}
         reply = self.stack("POST", "/stacks", body, who=who)
         assert reply.status == 201, reply
-        return self.made(name)
+        return self.wait_for_stack(name)
 
-    def made(self, name: str = "one") -> dict[str, Any]:
+    def wait_for_stack(self, name: str = "one") -> dict[str, Any]:
         """Wait until no stack operation is in progress, and return the named stack."""
         self.finish()
         return self.show_stack(name)
@@ -208,13 +208,13 @@ class OrchestrationHarness(ComputeHarness):
         """Update a stack, wait for the operation to end and return the stack."""
         reply = self.stack("PUT", self.path(name), {"template": template, **body}, who=who)
         assert reply.status == 202, reply
-        return self.made(name)
+        return self.wait_for_stack(name)
 
     def delete(self, name: str = "one", **options: Any) -> str:
         """Delete a stack and return its final status."""
         reply = self.stack("DELETE", self.path(name), **options)
         assert reply.status == 204, reply
-        return str(self.made(name)["stack_status"])
+        return str(self.wait_for_stack(name)["stack_status"])
 
     def path(self, name: str = "one") -> str:
         """Return a stack's API path."""
@@ -233,7 +233,7 @@ class OrchestrationHarness(ComputeHarness):
         stack_row: JsonObject = self.run(read())
         return stack_row
 
-    def told(self, name: str = "one") -> dict[str, Any]:
+    def outputs(self, name: str = "one") -> dict[str, Any]:
         """Return a stack's output values by key."""
         return {
             output["output_key"]: output["output_value"]
@@ -242,7 +242,7 @@ class OrchestrationHarness(ComputeHarness):
 
     def clear(self) -> None:
         """Delete all stacks, and assert that no resource remains regardless of their state."""
-        self.left.clear()
+        self.users_without_roles.clear()
         self.demoted.clear()
         for caller in ("demo:admin", "other"):
             for summary in self.stack("GET", "/stacks", who=caller).body["stacks"]:
@@ -280,7 +280,7 @@ class OrchestrationHarness(ComputeHarness):
         reply = self.stack("GET", f"/stacks/{name}/{body['id']}/resources?with_detail=1")
         return {entry["resource_name"]: entry for entry in reply.body["resources"]}
 
-    def look(self) -> bool:
+    def reconcile(self) -> bool:
         """Reconcile all stacks as far as possible; return True if any was in progress."""
 
         async def reconcile_roots() -> bool:
@@ -309,7 +309,7 @@ class OrchestrationHarness(ComputeHarness):
     def finish(self, looks: int = 100) -> None:
         """Reconcile until no stack is in progress, fast-forwarding the clock for waits."""
         for number in range(looks):
-            if not self.look():
+            if not self.reconcile():
                 self.run(self.stack_worker.run_until_idle())
                 return
             self.run_until_idle()

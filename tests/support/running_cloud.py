@@ -124,11 +124,11 @@ class Killer(threading.Thread):
         super().__init__(daemon=True)
         self._cloud = cloud
         self._random = random.Random(seed)
-        self._told = threading.Event()
+        self._stopping = threading.Event()
         self.killed: list[str] = []
 
     def run(self) -> None:
-        while not self._told.wait(KILL_EVERY_S):
+        while not self._stopping.wait(KILL_EVERY_S):
             rows = [row for row in self._cloud.processes() if row["name"] != "supervisor"]
             victim = self._random.choice(rows)
             kill(int(victim["pid"]))
@@ -139,7 +139,7 @@ class Killer(threading.Thread):
         return self
 
     def __exit__(self, *exc: object) -> None:
-        self._told.set()
+        self._stopping.set()
         self.join()
 
 

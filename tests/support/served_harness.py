@@ -25,7 +25,7 @@ class ServedHarness:
     """
 
     def __init__(self, harness: ComputeHarness, **services: str) -> None:
-        self.site = harness
+        self.harness = harness
         self._server = ApiServer(self._handle)
         port = harness.run(self._server.listen("127.0.0.1"))
         self.url = f"http://127.0.0.1:{port}"
@@ -45,7 +45,7 @@ class ServedHarness:
             self._offer(kind, self.url + path)
 
     async def _open(self, password: str) -> None:
-        harness, policy = self.site, self.site.directory / "policy"
+        harness, policy = self.harness, self.harness.directory / "policy"
         files = {
             "policy_file": policy / "identity.yaml",
             "federation_file": policy / "federation.yaml",
@@ -66,7 +66,7 @@ class ServedHarness:
         harness.apps["/identity"] = create_app(authority, self.url)
 
     async def _handle(self, request: Request) -> Response:
-        app = self.site.apps.get("/" + request.path.split("/")[1])
+        app = self.harness.apps.get("/" + request.path.split("/")[1])
         if app is None:
             return error_response(Fault(404, "There is no such service."))
         return await app.handle(request)
@@ -79,16 +79,16 @@ class ServedHarness:
             self._create("endpoints", {"endpoint": endpoint | {"region_id": REGION}})
 
     def _create(self, path: str, body: Any) -> Any:
-        reply = self.site.call("POST", f"/v3/{path}", body, who="admin", prefix="/identity")
+        reply = self.harness.call("POST", f"/v3/{path}", body, who="admin", prefix="/identity")
         assert reply.status == 201, reply
         return reply.body
 
     def wait(self, function: Callable[[], T]) -> T:
         """Run a blocking function in a thread while serving requests; return its result."""
-        result: T = self.site.run(self.site.loop.run_in_executor(None, function))
+        result: T = self.harness.run(self.harness.loop.run_in_executor(None, function))
         return result
 
     def close(self) -> None:
         """Stop the server and close the harness."""
-        self.site.run(self._server.stop(0))
-        self.site.close()
+        self.harness.run(self._server.stop(0))
+        self.harness.close()

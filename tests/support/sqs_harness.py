@@ -54,7 +54,7 @@ def service_model(protocol: str) -> model.ServiceModel:
     return model.ServiceModel(document)
 
 
-class SqsSite:
+class SqsHarness:
     """A queue daemon with the projects "own" and "other"."""
 
     def __init__(self, env: Env, protocol: str = "json") -> None:
@@ -102,19 +102,19 @@ def received(method: str, url: str, headers: dict[str, str]) -> Request:
 class SqsClient:
     """A client whose call takes the name of an operation and its parameters."""
 
-    def __init__(self, site: SqsSite, credentials: Credentials) -> None:
-        self.site, self.credentials = site, credentials
+    def __init__(self, harness: SqsHarness, credentials: Credentials) -> None:
+        self.harness, self.credentials = harness, credentials
         self.headers: dict[str, str] = {}  # Added to every request.
 
     async def __call__(self, action: str, **parameters: Any) -> dict[str, Any]:
-        protocol = self.site.protocol
+        protocol = self.harness.protocol
         operation = service_model(protocol).operation_model(action)
         serializer = serialize.create_serializer(protocol, include_validation=False)
         parts = serializer.serialize_to_request(parameters, operation)
         sent_headers = parts["headers"] | self.headers
         outgoing = awsrequest.AWSRequest("POST", f"http://{HOST}/", sent_headers, parts["body"])
-        request = self.site.sign(outgoing, auth.SigV4Auth(self.credentials, "sqs", REGION))
-        response = await self.site.api.handle(request, outgoing.body)
+        request = self.harness.sign(outgoing, auth.SigV4Auth(self.credentials, "sqs", REGION))
+        response = await self.harness.api.handle(request, outgoing.body)
         headers = awsrequest.HeadersDict(response.headers)
         raw = {"status_code": response.status, "headers": headers, "body": response.body}
         result = parsers.create_parser(protocol).parse(raw, operation.output_shape)

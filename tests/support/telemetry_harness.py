@@ -75,7 +75,7 @@ class TelemetryHarness(OrchestrationHarness):
             account_of=partial(get_account_usage, self.objects),
             buckets_of=partial(list_bucket_names, self.objects),
         )
-        self.choose()
+        self.write_settings()
         self.run(migrate(self.database, SCHEMA))
         self.run(insert_defaults(self.meterd))
         events.subscribe(self.meterd)
@@ -97,7 +97,7 @@ class TelemetryHarness(OrchestrationHarness):
         self.notices = events.create_worker(self.meterd)
         self.meters: dict[str, Meters] = {}
 
-    def choose(self, written: str = "webhooks: {allow: [127.0.0.1/32]}") -> None:
+    def write_settings(self, written: str = "webhooks: {allow: [127.0.0.1/32]}") -> None:
         """Write the operator's telemetry settings file."""
         (self.directory / "policy").mkdir(exist_ok=True)
         (self.directory / "policy" / FILE).write_text(written)
@@ -164,7 +164,7 @@ class TelemetryHarness(OrchestrationHarness):
     def clear(self) -> None:
         """Delete all stacks and alarms, and refresh the hosts' heartbeats."""
         super().clear()
-        self.choose()
+        self.write_settings()
         for name in self.agents:
             self.report(name)
 

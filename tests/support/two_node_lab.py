@@ -86,7 +86,7 @@ class TwoNodeLab:
         resources = self.api("GET", f"{path}?name={name}")[path.rpartition("/")[2]]
         return next(str(resource["id"]) for resource in resources if resource["name"] == name)
 
-    def shown(self, server: str) -> tuple[str, str]:
+    def status_and_host(self, server: str) -> tuple[str, str]:
         """Return a server's status and host."""
         body = self.api("GET", f"/compute/v2.1/servers/{server}")["server"]
         return body["status"], body["OS-EXT-SRV-ATTR:host"]

@@ -32,8 +32,8 @@ class WatchedMetrics:
         self.values: Sequence[float] = ()
         self.failure: RingstackError | None = None
         self.meanwhile: Callable[[], Awaitable[None]] | None = None
-        self.asked: list[tuple[str, dict[str, str], Any, str]] = []
-        self._site = harness
+        self.requests: list[tuple[str, dict[str, str], Any, str]] = []
+        self._harness = harness
         self._resources: list[str] = []
         self._ids = [METRIC]
         harness.run(self._rename(harness.metric("POST", "/v1/metric", POLICY).body["id"]))
@@ -43,19 +43,19 @@ class WatchedMetrics:
         harness.points.read = self._read_or_fail  # type: ignore[method-assign]
 
     async def _rename(self, name: str) -> None:
-        async with self._site.database.write() as db:
+        async with self._harness.database.write() as db:
             await rows.update(db, tables.metric, name, {"id": METRIC})
 
     def add_metric(self, caller: str = "demo") -> str:
         """Create another metric and return its ID."""
-        self._ids.append(self._site.metric("POST", "/v1/metric", POLICY, who=caller).body["id"])
+        self._ids.append(self._harness.metric("POST", "/v1/metric", POLICY, who=caller).body["id"])
         return self._ids[-1]
 
     def add_server(self, name: str, group: str = "") -> None:
         """Create a server resource with the metric `cpu`."""
         fields = dict.fromkeys(("flavor_id", "flavor_name", "host", "display_name"), "x")
         fields |= {"id": name, "server_group": group}
-        reply = self._site.metric(
+        reply = self._harness.metric(
             "POST", "/v1/resource/instance", fields | {"metrics": {"cpu": POLICY}}
         )
         assert reply.status == 201, reply
@@ -66,7 +66,7 @@ class WatchedMetrics:
         """Record an alarm's request, write the test values and forward the request."""
         data = await request.body.read_all(1 << 20)
         query, project_id = dict(parse_qsl(request.query)), request.context[CALLER].project_id
-        self.asked.append((request.path, query, json.loads(data or b"null"), project_id))
+        self.requests.append((request.path, query, json.loads(data or b"null"), project_id))
         if self.meanwhile is not None:
             await self.meanwhile()
         await self._write()
@@ -75,10 +75,10 @@ class WatchedMetrics:
         forwarded.body.length = len(data)
         forwarded.body.feed(data)
         forwarded.body.finish()
-        return await self._site.apps["/" + request.path.split("/")[1]].handle(forwarded)
+        return await self._harness.apps["/" + request.path.split("/")[1]].handle(forwarded)
 
     async def _write(self) -> None:
-        service = self._site.meterd
+        service = self._harness.meterd
         last_ns = service.now_us() * 1000 - 10**9
         times = [last_ns - ago * MINUTE_NS for ago in reversed(range(len(self.values)))]
         await service.measures.delete(self._ids)
@@ -92,7 +92,7 @@ class WatchedMetrics:
 
     def close(self) -> None:
         """Restore the harness and delete the added metrics and resources."""
-        harness = self._site
+        harness = self._harness
         del harness.points.read
         self._apps |= {prefix: harness.apps[prefix] for prefix in ("/metric", "/prometheus")}
         for name in self._ids:

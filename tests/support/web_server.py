@@ -17,14 +17,14 @@ class WebServer:
         self.endless: set[str] = set()  # Paths whose bodies end by closing the connection.
         self.chunked: set[str] = set()
         self.hinted: set[str] = set()  # Paths that first send a 103 interim response.
-        self.asked: list[str] = []
+        self.requests: list[str] = []
         outer = self
 
         class Handler(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
 
             def do_GET(self) -> None:
-                outer.asked.append(self.path)
+                outer.requests.append(self.path)
                 outer.answer(self)
 
             def log_message(self, *_: Any) -> None:

@@ -8,13 +8,13 @@ from typing import Any
 
 
 class Webhook:
-    """A receiver that records paths and bodies in `told`.
+    """A receiver that records paths and bodies in `received`.
 
     It replies with the next of `statuses`, or 200 when none is left.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self.told: list[tuple[str, Any]] = []
+        self.received: list[tuple[str, Any]] = []
         self.statuses: list[int] = []
         self._loop = loop
         self._server = loop.run_until_complete(asyncio.start_server(self._answer, "127.0.0.1", 0))
@@ -26,7 +26,7 @@ class Webhook:
         assert lines["content-type"] == "application/json"
         assert lines["x-openstack-request-id"].startswith("req-")
         body = await reader.readexactly(int(lines["content-length"]))
-        self.told.append((head.split()[1], json.loads(body)))
+        self.received.append((head.split()[1], json.loads(body)))
         status = self.statuses.pop(0) if self.statuses else 200
         where = "Location: http://127.0.0.1:1/\r\n" if status == 302 else ""
         writer.write(f"HTTP/1.1 {status} X\r\n{where}Content-Length: 0\r\n\r\n".encode())

@@ -24,7 +24,7 @@ DISTINCT_SUMS = """select count(distinct total) from (
     union all select sum(delta) from pgbench_history) as totals"""
 
 
-class Site:
+class DatabaseCloud:
     """A cloud with a client on the network of its instances."""
 
     def __init__(self, cloud: EngineCloud) -> None:
@@ -59,19 +59,19 @@ class Site:
 class Instance:
     """A database instance, which the constructor requests."""
 
-    def __init__(self, site: Site, **fields: Any) -> None:
-        self.site, self.url, self.requested_s = site, "", time.monotonic()
-        body = {"instance": site.defaults | fields}
-        self.id = site.cloud.call("POST", f"{API}/instances", body)["instance"]["id"]
+    def __init__(self, harness: DatabaseCloud, **fields: Any) -> None:
+        self.harness, self.url, self.requested_s = harness, "", time.monotonic()
+        body = {"instance": harness.defaults | fields}
+        self.id = harness.cloud.call("POST", f"{API}/instances", body)["instance"]["id"]
         self.path = f"{API}/instances/{self.id}"
 
     def show(self) -> Any:
-        return self.site.cloud.call("GET", self.path)["instance"]
+        return self.harness.cloud.call("GET", self.path)["instance"]
 
     def is_active(self) -> bool:
         view = self.show()
         if view["status"] == "ERROR":
-            console = self.site.cloud.console_log(view["server_id"] or "none")
+            console = self.harness.cloud.console_log(view["server_id"] or "none")
             pytest.fail(f"{view['fault']}\n{console[-4000:]}")
         return bool(view["status"] == "ACTIVE")
 
@@ -82,14 +82,16 @@ class Instance:
         return self
 
     def delete(self) -> None:
-        self.site.cloud.call("DELETE", self.path)
+        self.harness.cloud.call("DELETE", self.path)
 
     def sql(self, statement: str) -> str:
-        return self.site.client.run("psql", "-XAtqc", statement, self.url).stdout.strip()
+        return self.harness.client.run("psql", "-XAtqc", statement, self.url).stdout.strip()
 
     def accepts_write(self) -> bool:
         statement = "begin read write; insert into marker values ('probe'); commit"
-        return not self.site.client.run("psql", "-Xc", statement, self.url, check=False).returncode
+        return not self.harness.client.run(
+            "psql", "-Xc", statement, self.url, check=False
+        ).returncode
 
     def commits(self) -> int:
         return int(self.sql("select count(*) from pgbench_history"))
@@ -98,7 +100,7 @@ class Instance:
     def under_load(self) -> Iterator[subprocess.Popen[str]]:
         """Run pgbench, at a rate that leaves processor time for other guests."""
         options = "--no-vacuum", "--client=2", "--rate=20", "--time=7200"
-        command, before = self.site.client.command("pgbench", *options, self.url), self.commits()
+        command, before = self.harness.client.command("pgbench", *options, self.url), self.commits()
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as pgbench:
             try:
                 until(lambda: self.commits() > before + 20, "the first transactions of pgbench")
@@ -111,7 +113,7 @@ class Instance:
         assert self.commits() >= at_least
         assert self.sql(DISTINCT_SUMS) == "1"
         assert self.accepts_write()
-        users = self.site.cloud.call("GET", f"{self.path}/users")["users"]
+        users = self.harness.cloud.call("GET", f"{self.path}/users")["users"]
         assert [user["name"] for user in users] == ["app"]
 
     def check_branch_and_history(self) -> Instance:
@@ -123,8 +125,8 @@ class Instance:
             later_commits = self.commits()
             until(lambda: self.commits() > later_commits + 20, "further transactions")
             acknowledged = self.commits()
-            branch = Instance(self.site, restorePoint={"instanceRef": self.id}).wait()
-            past = Instance(self.site, restorePoint={"instanceRef": self.id, "time": moment})
+            branch = Instance(self.harness, restorePoint={"instanceRef": self.id}).wait()
+            past = Instance(self.harness, restorePoint={"instanceRef": self.id, "time": moment})
             assert pgbench.poll() is None
         branch.check_copy(acknowledged)
         past.wait().check_copy(earlier_commits)
@@ -135,7 +137,7 @@ class Instance:
         return branch
 
     def back_up(self, **fields: Any) -> str:
-        cloud, body = self.site.cloud, {"name": "acceptance", "instance": self.id, **fields}
+        cloud, body = self.harness.cloud, {"name": "acceptance", "instance": self.id, **fields}
         backup_id: str = cloud.call("POST", f"{API}/backups", {"backup": body})["backup"]["id"]
         until(self.is_active, "the end of the backup", TIMEOUT_S)
         assert cloud.call("GET", f"{API}/backups/{backup_id}")["backup"]["status"] == "COMPLETED"
@@ -143,9 +145,9 @@ class Instance:
 
     def clone_seconds(self) -> float:
         """Return the time from the request for a branch until its volume exists."""
-        branch = Instance(self.site, restorePoint={"instanceRef": self.id})
+        branch = Instance(self.harness, restorePoint={"instanceRef": self.id})
         path = f"/volume/v3/volumes/{branch.show()['volume_id']}"
-        cloud, ready = self.site.cloud, {"available", "reserved", "attaching", "in-use"}
+        cloud, ready = self.harness.cloud, {"available", "reserved", "attaching", "in-use"}
         until(lambda: cloud.call("GET", path)["volume"]["status"] in ready, "the clone")
         seconds = time.monotonic() - branch.requested_s
         branch.delete()

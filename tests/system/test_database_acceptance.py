@@ -11,39 +11,39 @@ from collections.abc import Iterator
 import pytest
 
 from tests.support.engine_cloud import engine_cloud, until
-from tests.system.database_instances import TIMEOUT_S, Instance, Site
+from tests.system.database_instances import TIMEOUT_S, DatabaseCloud, Instance
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
 @pytest.fixture(scope="module", params=["namespaces", "qemu"])
-def shared_site(
+def shared_harness(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Site]:
+) -> Iterator[DatabaseCloud]:
     directory = tmp_path_factory.mktemp("databases")
     with engine_cloud(directory, ["postgresql"], qemu=request.param == "qemu") as cloud:
-        yield Site(cloud)
+        yield DatabaseCloud(cloud)
 
 
 @pytest.fixture
-def site(shared_site: Site) -> Iterator[Site]:
-    yield shared_site
-    shared_site.delete_instances()
+def harness(shared_harness: DatabaseCloud) -> Iterator[DatabaseCloud]:
+    yield shared_harness
+    shared_harness.delete_instances()
 
 
-def test_branch_and_restore_to_a_time_also_work_on_a_branch(site: Site) -> None:
-    primary = site.create_primary()
+def test_branch_and_restore_to_a_time_also_work_on_a_branch(harness: DatabaseCloud) -> None:
+    primary = harness.create_primary()
     branch = primary.check_branch_and_history()
     primary.delete()
     branch.check_branch_and_history()
 
 
-def test_promotion_loses_no_commit_and_the_new_primary_has_history(site: Site) -> None:
-    old = site.create_primary()
+def test_promotion_loses_no_commit_and_the_new_primary_has_history(harness: DatabaseCloud) -> None:
+    old = harness.create_primary()
     with old.under_load() as pgbench:
-        new = Instance(site, replica_of=old.id).wait()
+        new = Instance(harness, replica_of=old.id).wait()
         assert not new.accepts_write()
-        site.cloud.call("POST", f"{new.path}/action", {"promote_to_replica_source": {}})
+        harness.cloud.call("POST", f"{new.path}/action", {"promote_to_replica_source": {}})
         until(new.accepts_write, "the first write to the new primary", TIMEOUT_S)
         assert not old.accepts_write()
         summary = pgbench.communicate(timeout=120)[0]  # The fence has ended its sessions.
@@ -59,18 +59,18 @@ def test_promotion_loses_no_commit_and_the_new_primary_has_history(site: Site) -
     new.check_branch_and_history()
 
 
-def test_incremental_backup_restores_after_its_instance_is_deleted(site: Site) -> None:
-    primary = site.create_primary()
+def test_incremental_backup_restores_after_its_instance_is_deleted(harness: DatabaseCloud) -> None:
+    primary = harness.create_primary()
     with primary.under_load():
         primary.back_up()
         acknowledged = primary.commits()
         backup_id = primary.back_up(incremental=1)
-    site.delete_instances()
-    Instance(site, restorePoint={"backupRef": backup_id}).wait().check_copy(acknowledged)
+    harness.delete_instances()
+    Instance(harness, restorePoint={"backupRef": backup_id}).wait().check_copy(acknowledged)
 
 
-def test_time_to_clone_does_not_depend_on_the_size(site: Site) -> None:
-    primary = site.create_primary()
+def test_time_to_clone_does_not_depend_on_the_size(harness: DatabaseCloud) -> None:
+    primary = harness.create_primary()
     size = "select pg_database_size('bench') >> 20"
     small_mb, small_s = int(primary.sql(size)), min(primary.clone_seconds() for _ in range(3))
     primary.sql("create table bulk as select repeat('x', 1000) from generate_series(1, 200000)")

@@ -15,7 +15,7 @@ from core.auth.service_token import RESERVED_DOMAIN_ID
 from core.errors import Refused
 from tests.support.engine_cloud import SITE_DIRECTORY, EngineCloud, engine_cloud, until
 from tests.support.releases import export_previous_release
-from tests.system.database_instances import API, PASSWORD, Instance, Site
+from tests.system.database_instances import API, PASSWORD, DatabaseCloud, Instance
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -26,19 +26,19 @@ OS_USERS = {"postgresql": "postgres", "mariadb": "mysql"}
 class Database(Instance):
     """An instance of either engine with the table `t`."""
 
-    def __init__(self, site: Site, engine: str) -> None:
+    def __init__(self, harness: DatabaseCloud, engine: str) -> None:
         user = {"name": "app", "password": PASSWORD, "databases": [{"name": "bench"}]}
         contents = {"databases": [{"name": "bench"}], "users": [user]}
-        super().__init__(site, datastore={"type": engine}, volume={"size": 1}, **contents)
+        super().__init__(harness, datastore={"type": engine}, volume={"size": 1}, **contents)
         self.engine = engine
         self.address = self.wait().show()["ip"][0]
         self.sql("CREATE TABLE t (v text)")
 
     def command(self, statement: str) -> list[str]:
         if self.engine == "postgresql":
-            return self.site.client.command("psql", "-XAtqc", statement, self.url)
+            return self.harness.client.command("psql", "-XAtqc", statement, self.url)
         login = f"-h{self.address}", "-uapp", f"-p{PASSWORD}", "--skip-ssl-verify-server-cert"
-        return self.site.client.command("mariadb", "-NB", *login, "bench", "-e", statement)
+        return self.harness.client.command("mariadb", "-NB", *login, "bench", "-e", statement)
 
     def sql(self, statement: str) -> str:
         return subprocess.check_output(self.command(statement), text=True, timeout=300).strip()
@@ -47,10 +47,10 @@ class Database(Instance):
         return not subprocess.run(self.command("SELECT v FROM t"), check=False).returncode
 
     def shell(self, script: str) -> str:
-        return self.site.cloud.run_in_guest(self.show()["server_id"], script)
+        return self.harness.cloud.run_in_guest(self.show()["server_id"], script)
 
     def act(self, action: dict[str, Any], prefix: str = "") -> None:
-        self.site.cloud.call("POST", f"{API}{prefix}/instances/{self.id}/action", action)
+        self.harness.cloud.call("POST", f"{API}{prefix}/instances/{self.id}/action", action)
 
     def wait_for(self, status: str, reason: str = "") -> None:
         def matches() -> bool:
@@ -62,14 +62,16 @@ class Database(Instance):
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DatabaseCloud]:
     with engine_cloud(tmp_path_factory.mktemp("service"), list(OS_USERS)) as cloud:
-        yield Site(cloud)
+        yield DatabaseCloud(cloud)
 
 
 @pytest.mark.parametrize("engine", OS_USERS)
-def test_status_follows_a_frozen_engine_and_a_full_volume(site: Site, engine: str) -> None:
-    database = Database(site, engine)
+def test_status_follows_a_frozen_engine_and_a_full_volume(
+    harness: DatabaseCloud, engine: str
+) -> None:
+    database = Database(harness, engine)
     database.sql("INSERT INTO t VALUES ('kept')")
     database.shell("kill -STOP $(cat /run/database.pid)")
     database.wait_for("ERROR", "does not respond")
@@ -93,11 +95,13 @@ def test_status_follows_a_frozen_engine_and_a_full_volume(site: Site, engine: st
     database.wait_for("ACTIVE")
     database.sql("INSERT INTO t VALUES ('kept')")
     assert database.sql("SELECT count(*) FROM t WHERE v = 'kept'") == "2"
-    site.delete_instances()
+    harness.delete_instances()
 
 
-def test_history_quota_shortens_the_window_and_loses_no_data(site: Site, tmp_path: Path) -> None:
-    cloud, database = site.cloud, Database(site, "postgresql")
+def test_history_quota_shortens_the_window_and_loses_no_data(
+    harness: DatabaseCloud, tmp_path: Path
+) -> None:
+    cloud, database = harness.cloud, Database(harness, "postgresql")
     moment = datetime.now(UTC).isoformat()
     database.sql("INSERT INTO t SELECT repeat('x', 1000) FROM generate_series(1, 5000)")
     for _ in range(12):
@@ -108,17 +112,17 @@ def test_history_quota_shortens_the_window_and_loses_no_data(site: Site, tmp_pat
     cloud.call("PUT", quotas, {"quotas": {"history": 0}})
     until(lambda: database.show()["history_bytes"] == 0, "the deletion of the history")
     with pytest.raises(Refused, match="outside the retention period"):
-        Instance(site, restorePoint={"instanceRef": database.id, "time": moment})
+        Instance(harness, restorePoint={"instanceRef": database.id, "time": moment})
     cloud.call("PUT", quotas, {"quotas": {"history": 40}})
     database.sql("INSERT INTO t VALUES ('last')")
     ca_file = str(tmp_path / "ca.pem")
     uri = cloud.command("database", "branch", database.id, "copy", "--ca-file", ca_file).strip()
     assert "sslmode=verify-full" in uri
-    result = site.client.run(
+    result = harness.client.run(
         "psql", "-XAtc", "SELECT count(*) FROM t", f"{uri}&password={PASSWORD}"
     )
     assert result.stdout.strip() == "5001"
-    site.delete_instances()
+    harness.delete_instances()
 
 
 def plant_member(cloud: EngineCloud, project_id: str) -> Any:
@@ -142,9 +146,9 @@ def test_upgrade_retains_the_databases_and_ends_planted_roles(tmp_path: Path) ->
         (project,) = cloud.call("GET", "/identity/v3/projects?name=service")["projects"]
         assert project["domain_id"] == "default"
         cloud.add_image("postgresql", project["id"])
-        site, log_in = Site(cloud), plant_member(cloud, project["id"])
+        harness, log_in = DatabaseCloud(cloud), plant_member(cloud, project["id"])
         headers = {"X-Auth-Token": log_in().headers["X-Subject-Token"]}
-        database = Database(site, "postgresql")
+        database = Database(harness, "postgresql")
         database.sql("INSERT INTO t VALUES ('old')")
         body = {"backup": {"name": "old", "instance": database.id, "storage_driver": "cinder"}}
         backup_id = cloud.call("POST", f"{API}/backups", body)["backup"]["id"]
@@ -160,8 +164,8 @@ def test_upgrade_retains_the_databases_and_ends_planted_roles(tmp_path: Path) ->
         assert log_in().status_code == 401
         quotas = cloud.call("GET", f"{API}/mgmt/quotas/{database.show()['tenant_id']}")["quotas"]
         assert {quota["resource"]: quota["limit"] for quota in quotas}["history"] == -1
-        site.client = cloud.client()
+        harness.client = cloud.client()
         until(database.accepts_select, "the start of the engine")
         database.wait_for("ACTIVE")
         for point in {"backupRef": backup_id}, {"instanceRef": database.id}:
-            assert Instance(site, restorePoint=point).wait().sql("SELECT v FROM t") == "old"
+            assert Instance(harness, restorePoint=point).wait().sql("SELECT v FROM t") == "old"

@@ -33,7 +33,11 @@ def boot_server(machines: TwoNodeLab, name: str, host: str) -> str:
         "host": host,
     }
     server_id = api("POST", f"{COMPUTE}/servers", {"server": request})["server"]["id"]
-    until(lambda: machines.shown(server_id) == ("ACTIVE", host), f"the build of {name}", BOOT_S)
+    until(
+        lambda: machines.status_and_host(server_id) == ("ACTIVE", host),
+        f"the build of {name}",
+        BOOT_S,
+    )
     floating_ip = {
         "floating_network_id": id_of(f"{NETWORK}/networks", "public"),
         "port_id": api("GET", f"{NETWORK}/ports?device_id={server_id}")["ports"][0]["id"],

@@ -44,7 +44,7 @@ def test_server_survives_the_loss_of_its_host(machines: TwoNodeLab) -> None:
         "host": "beta",
     }
     server = api("POST", SERVERS, {"server": request})["server"]["id"]
-    until(lambda: machines.shown(server) == ("ACTIVE", "beta"), "the server")
+    until(lambda: machines.status_and_host(server) == ("ACTIVE", "beta"), "the server")
     port = api("GET", f"{NETWORK}/ports?device_id={server}")["ports"][0]["id"]
     public = id_of(f"{NETWORK}/networks", "public")
     floating = {"floatingip": {"floating_network_id": public, "port_id": port}}
@@ -56,7 +56,7 @@ def test_server_survives_the_loss_of_its_host(machines: TwoNodeLab) -> None:
     for service in api("GET", f"{services}?host=beta")["services"]:
         api("PUT", f"{services}/{service['id']}", {"forced_down": True})
     api("POST", f"{SERVERS}/{server}/action", {"evacuate": {}})
-    until(lambda: machines.shown(server) == ("ACTIVE", "alpha"), "the evacuation")
+    until(lambda: machines.status_and_host(server) == ("ACTIVE", "alpha"), "the evacuation")
     assert until(lambda: machines.ssh(address, "cat /root/word"), "its second boot") == "kept"
 
     machines.network.plug(1)

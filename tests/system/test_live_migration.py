@@ -77,7 +77,7 @@ class Guest:
         self.id = api("POST", f"{COMPUTE}/servers", {"server": request})["server"]["id"]
         self.path = f"{COMPUTE}/servers/{self.id}"
         volume = api("POST", f"{VOLUME}/volumes", {"volume": {"size": 1}})["volume"]["id"]
-        until(lambda: lab.shown(self.id) == ("ACTIVE", "beta"), "the server")
+        until(lambda: lab.status_and_host(self.id) == ("ACTIVE", "beta"), "the server")
         port = api("GET", f"{NETWORK}/ports?device_id={self.id}")["ports"][0]["id"]
         body = {"floating_network_id": id_of(f"{NETWORK}/networks", "public"), "port_id": port}
         floating_ip = api("POST", f"{NETWORK}/floatingips", {"floatingip": body})["floatingip"]
@@ -112,7 +112,7 @@ class Guest:
 
     @property
     def host(self) -> str:
-        return self.lab.shown(self.id)[1]
+        return self.lab.status_and_host(self.id)[1]
 
     @contextlib.contextmanager
     def domain_on(self, node: RunningCloud) -> Iterator[Any]:
@@ -139,7 +139,9 @@ class Guest:
                 self.domain_on(source) as domain,
             ):
                 domain.migrateSetMaxSpeed(FAST_MIB_S)
-            return not self.is_running_on(source) or self.lab.shown(self.id)[0] == "ACTIVE"
+            return (
+                not self.is_running_on(source) or self.lab.status_and_host(self.id)[0] == "ACTIVE"
+            )
 
         until(has_ended, "the transfer", 180)
 
@@ -159,7 +161,7 @@ class Guest:
 
     def wait_for_end(self) -> str:
         """Wait until the migration has ended, and return its status."""
-        until(lambda: self.lab.shown(self.id)[0] == "ACTIVE", "the migration", 180)
+        until(lambda: self.lab.status_and_host(self.id)[0] == "ACTIVE", "the migration", 180)
         return str(self.lab.api("GET", f"{COMPUTE}/os-migrations")["migrations"][0]["status"])
 
     def openstack(self, *arguments: str) -> str:
@@ -316,5 +318,5 @@ def test_source_loses_power_and_the_server_is_evacuated(guest: Guest) -> None:
     guest.lab.lose_beta()
     assert (guest.wait_for_end(), guest.host) == ("error", "beta")
     guest.lab.api("POST", f"{guest.path}/action", {"evacuate": {}})
-    until(lambda: guest.lab.shown(guest.id) == ("ACTIVE", "alpha"), "the evacuation", 180)
+    until(lambda: guest.lab.status_and_host(guest.id) == ("ACTIVE", "alpha"), "the evacuation", 180)
     assert guest.ssh("cat /root/word") == "kept"

@@ -51,7 +51,11 @@ class Instance:
         query = f"{NETWORK}/ports?name=guest-{self.id}"
         (self.port,) = until(lambda: lab.api("GET", query)["ports"], "the port")
         self.server = f"{COMPUTE}/servers/{self.port['device_id']}"
-        until(lambda: lab.shown(self.port["device_id"]) == ("ACTIVE", host), host, BOOT_TIMEOUT_S)
+        until(
+            lambda: lab.status_and_host(self.port["device_id"]) == ("ACTIVE", host),
+            host,
+            BOOT_TIMEOUT_S,
+        )
 
     def show(self) -> Any:
         return self._lab.api("GET", self.path)["instance"]
@@ -159,7 +163,7 @@ def test_a_guest_works_and_a_hostile_guest_reaches_nothing_else(lab: TwoNodeLab)
     until(lambda: victim.console().count("applied generation") > applied, "the new generation")
 
     lab.api("POST", f"{victim.server}/action", {"os-stop": None})
-    until(lambda: lab.shown(victim.port["device_id"])[0] == "SHUTOFF", "the stop", 120)
+    until(lambda: lab.status_and_host(victim.port["device_id"])[0] == "SHUTOFF", "the stop", 120)
     assert re.search(r"ringstack-agent: stopping.*: stopped", victim.console(), re.DOTALL)
     for instance in (victim, attacker):
         lab.api("DELETE", instance.path)

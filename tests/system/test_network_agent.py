@@ -162,7 +162,7 @@ class Cloud:
         )
 
 
-class Site:
+class Harness:
     """Both hosts, all guests and their desired state."""
 
     def __init__(self, lab: Lab) -> None:
@@ -172,7 +172,7 @@ class Site:
         lab.join(self.one, self.two)
         for host in (self.one, self.two):
             host.start()
-        self.make()
+        self.apply()
         hosts_by_port = {A1: self.one, A2: self.two, A3: self.one, B1: self.one, B2: self.two}
         self.guests = {
             port: lab.guest(host, f"g{number}", port, MACS[port])
@@ -182,11 +182,11 @@ class Site:
             guest.plug()
         self.got = {port: guest.dhcp() for port, guest in self.guests.items()}
 
-    def make(self) -> None:
+    def apply(self) -> None:
         """Apply the desired state on both hosts and assert that there are no faults."""
         self.cloud.version += 1
         for host in (self.one, self.two):
-            report = host.want(self.cloud.state(host.name))
+            report = host.set_desired_state(self.cloud.state(host.name))
             assert not report.faults, report.faults
 
     def set_port(self, port_id: str, **change: object) -> None:
@@ -196,7 +196,7 @@ class Site:
     def set_group(self, group_id: str, *rules: Rule, stateful: bool = True) -> None:
         self.cloud.groups[group_id] = Group(group_id, stateful, rules)
 
-    def outside(self, *command: str, check: bool = True) -> str:
+    def run_externally(self, *command: str, check: bool = True) -> str:
         """Run a command on the first machine, which acts as the outside world."""
         return run(*command_in_namespace(self.one.machine, *command), check=check)
 
@@ -208,32 +208,32 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harness]:
     """Provide two hosts with five guests of two tenants, all with addresses."""
     with laboratory(tmp_path_factory.mktemp("lab")) as lab:
-        yield Site(lab)
+        yield Harness(lab)
 
 
-def test_guests_get_their_addresses_routes_and_names_by_dhcp(site: Site) -> None:
+def test_guests_get_their_addresses_routes_and_names_by_dhcp(harness: Harness) -> None:
     """Each guest gets its port's address, routes, MTU and DNS, even if addresses overlap."""
-    for port, address in site.got.items():
+    for port, address in harness.got.items():
         assert address == f"{IPS[port]}/24"
-    routes = site.guests[A1]("ip", "route")
+    routes = harness.guests[A1]("ip", "route")
     assert "default via 10.0.0.1" in routes
     assert "169.254.169.254 via 10.0.0.2" in routes
-    assert "192.0.2.0/24 via 10.0.0.9" in site.guests[B1]("ip", "route")
-    assert "default" not in site.guests[B1]("ip", "route")
-    assert "mtu 1450" in site.guests[A1]("ip", "link", "show", "eth0")
-    output = site.guests[A1]("busybox", "nslookup", "second.openstacklocal", "10.0.0.2")
+    assert "192.0.2.0/24 via 10.0.0.9" in harness.guests[B1]("ip", "route")
+    assert "default" not in harness.guests[B1]("ip", "route")
+    assert "mtu 1450" in harness.guests[A1]("ip", "link", "show", "eth0")
+    output = harness.guests[A1]("busybox", "nslookup", "second.openstacklocal", "10.0.0.2")
     assert IPS[A2] in output
 
 
-def test_guests_get_ipv6_addresses(site: Site) -> None:
+def test_guests_get_ipv6_addresses(harness: Harness) -> None:
     """Addresses come from SLAAC, with the router as default gateway, or from DHCPv6."""
-    a1, b1 = site.guests[A1], site.guests[B1]
+    a1, b1 = harness.guests[A1], harness.guests[B1]
     until(lambda: IPS6[A1] in a1("ip", "-6", "addr", "show", "eth0"))
     until(lambda: "default via fe80::" in a1("ip", "-6", "route"))
-    until(lambda: IPS6[A2] in site.guests[A2]("ip", "-6", "addr", "show", "eth0"))
+    until(lambda: IPS6[A2] in harness.guests[A2]("ip", "-6", "addr", "show", "eth0"))
     until(lambda: a1.pings(IPS6[A2]))
     assert a1.pings("2001:db8:a::1")
     assert dhcpv6_offered_address(b1) == IPS6[B1]
@@ -259,9 +259,9 @@ def dhcpv6_offered_address(guest: Guest) -> str:
     return socket.inet_ntop(socket.AF_INET6, response[at + 4 : at + 20])
 
 
-def test_tenants_with_overlapping_addresses_are_isolated(site: Site) -> None:
+def test_tenants_with_overlapping_addresses_are_isolated(harness: Harness) -> None:
     """Each tenant reaches its own guests through the tunnel at full MTU, and no others."""
-    a1, b1 = site.guests[A1], site.guests[B1]
+    a1, b1 = harness.guests[A1], harness.guests[B1]
     assert a1.pings(IPS[A2], "-M", "do", "-s", "1422")
     assert b1.pings(IPS[B2])
     assert not a1.pings(IPS[B2])
@@ -269,67 +269,67 @@ def test_tenants_with_overlapping_addresses_are_isolated(site: Site) -> None:
     assert not b1.pings("10.0.0.1")  # The router belongs to tenant A.
 
 
-def test_guests_have_egress_and_are_reachable_by_floating_ip(site: Site) -> None:
+def test_guests_have_egress_and_are_reachable_by_floating_ip(harness: Harness) -> None:
     """SNAT, floating IPs, hairpinning and port forwarding work, and nothing else gets in."""
-    a1, a2, a3 = (site.guests[port] for port in (A1, A2, A3))
+    a1, a2, a3 = (harness.guests[port] for port in (A1, A2, A3))
     a1.serve(22)
     a2.serve(22)
     a1.serve(2222)
     assert a2.pings(OUTSIDE)
-    assert site.comes_in(FLOATING, 22)
-    assert site.comes_in(FORWARDED, 2222)
-    assert not site.comes_in(FORWARDED, 22)
+    assert harness.comes_in(FLOATING, 22)
+    assert harness.comes_in(FORWARDED, 2222)
+    assert not harness.comes_in(FORWARDED, 22)
     assert a2.reaches(FLOATING, 22)
     assert a3.reaches(FLOATING, 22)
     assert a1.reaches(FLOATING, 22)
-    sources = observed_source_addresses(site, {A1: FLOATING, A3: ROUTER_IP})
+    sources = observed_source_addresses(harness, {A1: FLOATING, A3: ROUTER_IP})
     assert sources == {A1: FLOATING, A3: ROUTER_IP}
-    site.outside("ip", "route", "add", "10.0.0.0/24", "via", ROUTER_IP)
-    assert not site.comes_in(IPS[A1], 22)
-    assert not site.comes_in("169.254.169.254", 80)
-    site.outside("ip", "route", "del", "10.0.0.0/24")
+    harness.run_externally("ip", "route", "add", "10.0.0.0/24", "via", ROUTER_IP)
+    assert not harness.comes_in(IPS[A1], 22)
+    assert not harness.comes_in("169.254.169.254", 80)
+    harness.run_externally("ip", "route", "del", "10.0.0.0/24")
 
 
-def test_moving_a_floating_ip_ends_its_connections(site: Site) -> None:
+def test_moving_a_floating_ip_ends_its_connections(harness: Harness) -> None:
     """Connections to the previous guest end, while other connections are unaffected."""
-    a1, a3 = site.guests[A1], site.guests[A3]
-    listener = call_in_namespace(site.one.machine, lambda: socket.create_server((OUTSIDE, 7002)))
+    a1, a3 = harness.guests[A1], harness.guests[A3]
+    listener = call_in_namespace(harness.one.machine, lambda: socket.create_server((OUTSIDE, 7002)))
     inbound, shared = (
-        TcpConnection(site.one.machine, FLOATING, 22),
+        TcpConnection(harness.one.machine, FLOATING, 22),
         TcpConnection(a3.name, OUTSIDE, 7002),
     )
     assert inbound.goes_on()
-    router = site.cloud.router
+    router = harness.cloud.router
     moved = (msgspec.structs.replace(router.floating[0], inside=IPS[A2]),)
-    site.cloud.router = msgspec.structs.replace(router, floating=moved)
-    site.make()
+    harness.cloud.router = msgspec.structs.replace(router, floating=moved)
+    harness.apply()
     assert not inbound.goes_on()
     assert shared.goes_on()
-    assert site.comes_in(FLOATING, 22)
-    site.cloud.router = router
-    site.make()
-    assert observed_source_addresses(site, {A1: FLOATING}) == {A1: FLOATING}
+    assert harness.comes_in(FLOATING, 22)
+    harness.cloud.router = router
+    harness.apply()
+    assert observed_source_addresses(harness, {A1: FLOATING}) == {A1: FLOATING}
     for connection in (inbound, shared):
         connection.end()
     listener.close()
     assert a1.reaches(FLOATING, 22)
 
 
-def observed_source_addresses(site: Site, port_ids: dict[str, str]) -> dict[str, str]:
+def observed_source_addresses(harness: Harness, port_ids: dict[str, str]) -> dict[str, str]:
     """Return the source address that the outside world sees for each guest."""
-    listener = call_in_namespace(site.one.machine, lambda: socket.create_server((OUTSIDE, 7000)))
+    listener = call_in_namespace(harness.one.machine, lambda: socket.create_server((OUTSIDE, 7000)))
     sources = {}
     with listener:
         listener.settimeout(5)
         for port in port_ids:
-            site.guests[port].reaches(OUTSIDE, 7000)
+            harness.guests[port].reaches(OUTSIDE, 7000)
             connection, address = listener.accept()
             connection.close()
             sources[port] = address[0]
     return sources
 
 
-def test_metadata_is_served_only_to_its_own_guest(site: Site) -> None:
+def test_metadata_is_served_only_to_its_own_guest(harness: Harness) -> None:
     """Guests are identified by network path, not by address or by their own headers."""
     url = "http://169.254.169.254/openstack/latest/meta_data.json"
     curl = (
@@ -342,12 +342,12 @@ def test_metadata_is_served_only_to_its_own_guest(site: Site) -> None:
         "-H",
         "X-Forwarded-For: 10.0.0.13",
     )
-    for port, host in ((A1, site.one), (B1, site.one), (A2, site.two)):
-        response = site.guests[port](*curl, url)
+    for port, host in ((A1, harness.one), (B1, harness.one), (A2, harness.two)):
+        response = harness.guests[port](*curl, url)
         assert f"/compute/metadata/{port}/openstack/latest/meta_data.json" in response
         # Neither the guest's headers nor a token is forwarded.
         assert not host.api.questions[-1][2]
-    a3 = site.guests[A3]
+    a3 = harness.guests[A3]
     a3("ip", "route", "del", "169.254.169.254")
     # This request goes through the router.
     assert f"/compute/metadata/{A3}/" in a3(*curl, url)
@@ -358,39 +358,39 @@ def test_metadata_is_served_only_to_its_own_guest(site: Site) -> None:
         idle_socket.settimeout(0.2)
     connected = [probe.connect_ex(("169.254.169.254", 80)) == 0 for probe in idle_sockets]
     assert sum(connected) == 16  # The per-guest connection limit.
-    assert f"/compute/metadata/{A1}/" in site.guests[A1](*curl, url)
+    assert f"/compute/metadata/{A1}/" in harness.guests[A1](*curl, url)
     for idle_socket in idle_sockets:
         idle_socket.close()
-    site.one.api.compute_up = False
+    harness.one.api.compute_up = False
     until(lambda: a3(*curl, *code, url, check=False) == "503")
-    site.one.api.compute_up = True
+    harness.one.api.compute_up = True
 
 
-def test_security_groups_allow_and_deny(site: Site) -> None:
+def test_security_groups_allow_and_deny(harness: Harness) -> None:
     """Unmatched traffic is dropped, removing a rule ends its flows, and remote groups work."""
-    a1, a2, a3 = (site.guests[port] for port in (A1, A2, A3))
+    a1, a2, a3 = (harness.guests[port] for port in (A1, A2, A3))
     a2.serve(80)
-    site.set_group(WEB, *ALL_OUT, Rule("ingress", "IPv4", "tcp", 80, 80))
-    site.set_port(A2, groups=(WEB,))
-    site.make()
+    harness.set_group(WEB, *ALL_OUT, Rule("ingress", "IPv4", "tcp", 80, 80))
+    harness.set_port(A2, groups=(WEB,))
+    harness.apply()
     assert a1.reaches(IPS[A2], 80)
     assert not a1.reaches(IPS[A2], 22)
     assert not a1.pings(IPS[A2])
     assert a2.reaches(IPS[A1], 22)  # Replies are allowed back in.
     connection = TcpConnection(a1.name, IPS[A2], 80)
     assert connection.goes_on()
-    site.set_group(WEB, *ALL_OUT, Rule("ingress", "IPv4", "icmp", 8, 0, remote_group=OTHER))
-    site.cloud.members = {OTHER: (IPS[A3],)}
-    site.make()
+    harness.set_group(WEB, *ALL_OUT, Rule("ingress", "IPv4", "icmp", 8, 0, remote_group=OTHER))
+    harness.cloud.members = {OTHER: (IPS[A3],)}
+    harness.apply()
     assert not connection.goes_on()
     connection.end()
     assert a3.pings(IPS[A2])
     assert not a1.pings(IPS[A2])
-    site.set_group(WEB, Rule("ingress", "IPv4"), Rule("egress", "IPv4", "udp"), stateful=False)
-    site.make()
+    harness.set_group(WEB, Rule("ingress", "IPv4"), Rule("egress", "IPv4", "udp"), stateful=False)
+    harness.apply()
     assert not a1.pings(IPS[A2])  # In a stateless group, the reply needs its own rule.
-    site.set_port(A2, groups=(OPEN,))
-    site.make()
+    harness.set_port(A2, groups=(OPEN,))
+    harness.apply()
     assert a1.pings(IPS[A2])
 
 
@@ -537,59 +537,59 @@ FORGED = {
 }
 
 
-def test_spoofed_frames_are_dropped(site: Site) -> None:
+def test_spoofed_frames_are_dropped(harness: Harness) -> None:
     """Spoofed ARP, addresses, neighbour and router advertisements and DHCP are dropped.
 
     See CVE-2021-20267 and CVE-2021-38598.
     """
-    a1, a3 = site.guests[A1], site.guests[A3]
+    a1, a3 = harness.guests[A1], harness.guests[A3]
     for label, frame in LEGITIMATE.items():
         assert frame_arrives(a1, a3, frame), f"{label} does not pass"
     for label, frame in FORGED.items():
         assert not frame_arrives(a1, a3, frame), f"{label} passes"
     pair = AllowedPair(M1, "10.0.0.99")
-    site.set_port(A1, pairs=(pair,))
-    site.make()
+    harness.set_port(A1, pairs=(pair,))
+    harness.apply()
     assert frame_arrives(a1, a3, FORGED["another address"])
-    site.set_port(A1, pairs=(), port_security=False)
-    site.make()
+    harness.set_port(A1, pairs=(), port_security=False)
+    harness.apply()
     assert frame_arrives(a1, a3, FORGED["another address"])
-    site.set_port(A1, port_security=True)
-    site.make()
+    harness.set_port(A1, port_security=True)
+    harness.apply()
     assert not frame_arrives(a1, a3, FORGED["another address"])
 
 
-def test_line_break_in_a_dhcp_option_is_never_written(site: Site) -> None:
+def test_line_break_in_a_dhcp_option_is_never_written(harness: Harness) -> None:
     """The value is omitted and reported, and DHCP keeps working (CVE-2021-40085)."""
     evil = DhcpOption("tftp-server", "x\ndhcp-script=/bin/sh")
-    site.set_port(A3, options=(evil,))
-    site.cloud.version += 1
-    report = site.one.want(site.cloud.state("one"))
+    harness.set_port(A3, options=(evil,))
+    harness.cloud.version += 1
+    report = harness.one.set_desired_state(harness.cloud.state("one"))
     assert list(report.faults) == [A3]
-    files = Path("/run/ringstack", site.one.space, NET_A)
+    files = Path("/run/ringstack", harness.one.space, NET_A)
     assert not any(b"dhcp-script" in file_path.read_bytes() for file_path in files.iterdir())
-    assert site.guests[A3].dhcp() == f"{IPS[A3]}/24"
-    site.set_port(A3, options=(DhcpOption("mtu", "1400"),))
-    site.make()
-    assert site.guests[A3].dhcp() == f"{IPS[A3]}/24"
-    assert "mtu 1400" in site.guests[A3]("ip", "link", "show", "eth0")
-    processes = site.one.dnsmasqs()
-    site.set_port(A3, hostname="third")
-    site.make()
-    assert site.guests[A3].dhcp() == f"{IPS[A3]}/24"
-    assert site.one.dnsmasqs() == processes  # dnsmasq was reloaded, not restarted.
+    assert harness.guests[A3].dhcp() == f"{IPS[A3]}/24"
+    harness.set_port(A3, options=(DhcpOption("mtu", "1400"),))
+    harness.apply()
+    assert harness.guests[A3].dhcp() == f"{IPS[A3]}/24"
+    assert "mtu 1400" in harness.guests[A3]("ip", "link", "show", "eth0")
+    processes = harness.one.dnsmasqs()
+    harness.set_port(A3, hostname="third")
+    harness.apply()
+    assert harness.guests[A3].dhcp() == f"{IPS[A3]}/24"
+    assert harness.one.dnsmasqs() == processes  # dnsmasq was reloaded, not restarted.
 
 
-def test_port_can_be_set_administratively_down(site: Site) -> None:
+def test_port_can_be_set_administratively_down(harness: Harness) -> None:
     """Its tap goes down and it is reported as not wired, until it is set up again."""
-    site.set_port(A3, up=False)
-    site.make()
-    assert not site.one.wired(A3)
-    assert not site.guests[A3].pings(IPS[A1])
-    site.set_port(A3, up=True)
-    site.make()
-    until(lambda: site.one.wired(A3))
-    until(lambda: site.guests[A3].pings(IPS[A1]))
+    harness.set_port(A3, up=False)
+    harness.apply()
+    assert not harness.one.wired(A3)
+    assert not harness.guests[A3].pings(IPS[A1])
+    harness.set_port(A3, up=True)
+    harness.apply()
+    until(lambda: harness.one.wired(A3))
+    until(lambda: harness.guests[A3].pings(IPS[A1]))
 
 
 SENDER = """
@@ -626,7 +626,7 @@ class Transfer:
 
 
 def run_transfer_during(
-    site: Site, sender: Guest, namespace: str, address: str, during: Callable[[], None]
+    harness: Harness, sender: Guest, namespace: str, address: str, during: Callable[[], None]
 ) -> Transfer:
     """Run a transfer until `TRANSFER_BYTES` have arrived after `during`, and return it."""
     listener = call_in_namespace(namespace, lambda: socket.create_server((address, 7001)))
@@ -646,32 +646,32 @@ def run_transfer_during(
     return transfer
 
 
-def test_flows_survive_agent_restarts(site: Site) -> None:
+def test_flows_survive_agent_restarts(harness: Harness) -> None:
     """Tunnel and egress flows continue, and the new agents recreate no interface."""
 
     def restart() -> None:
-        for host in (site.one, site.two):
+        for host in (harness.one, harness.two):
             host.stop(signal.SIGKILL)
-        before = list_interfaces(site)
+        before = list_interfaces(harness)
         time.sleep(0.3)
-        for host in (site.one, site.two):
+        for host in (harness.one, harness.two):
             host.api.report = None
             host.start()
-        for host in (site.one, site.two):
+        for host in (harness.one, harness.two):
             until(lambda host=host: host.api.report and host.api.report.ports, what=host.log())
-        assert list_interfaces(site) == before
+        assert list_interfaces(harness) == before
 
-    a1, a2 = site.guests[A1], site.guests[A2]
-    tunnelled = run_transfer_during(site, a1, a2.name, IPS[A2], restart)
-    outbound = run_transfer_during(site, a1, site.one.machine, OUTSIDE, site.one.stop)
-    site.one.start()
+    a1, a2 = harness.guests[A1], harness.guests[A2]
+    tunnelled = run_transfer_during(harness, a1, a2.name, IPS[A2], restart)
+    outbound = run_transfer_during(harness, a1, harness.one.machine, OUTSIDE, harness.one.stop)
+    harness.one.start()
     for transfer in (tunnelled, outbound):
         assert transfer.gap_s < 0.5, transfer.gap_s
 
 
-def list_interfaces(site: Site) -> list[str]:
+def list_interfaces(harness: Harness) -> list[str]:
     """Return the first host's interfaces with their indexes, which change on recreation."""
-    namespaces = list_namespaces(site.one.space)
+    namespaces = list_namespaces(harness.one.space)
     return [
         line
         for namespace in namespaces
@@ -679,115 +679,120 @@ def list_interfaces(site: Site) -> list[str]:
     ]
 
 
-def test_flows_survive_unrelated_rule_changes(site: Site) -> None:
+def test_flows_survive_unrelated_rule_changes(harness: Harness) -> None:
     """Ten changes to rules and floating IPs lose no packet of a steady ping."""
 
     def change() -> None:
         for number in range(10):
-            site.set_group(WEB, *ALL_OUT, Rule("ingress", "IPv4", "tcp", 1000 + number, None))
+            harness.set_group(WEB, *ALL_OUT, Rule("ingress", "IPv4", "tcp", 1000 + number, None))
             extra = FloatingIp(uuid(0x30, 2), f"203.0.113.{100 + number}", IPS[A3])
-            floating = (*site.cloud.router.floating[:1], extra)
-            site.cloud.router = msgspec.structs.replace(site.cloud.router, floating=floating)
-            site.make()
+            floating = (*harness.cloud.router.floating[:1], extra)
+            harness.cloud.router = msgspec.structs.replace(harness.cloud.router, floating=floating)
+            harness.apply()
 
-    a1 = site.guests[A1]
+    a1 = harness.guests[A1]
     # Without a deadline, ping waits only two round trips for the last reply and may miss it.
     options = ("-i", "0.01", "-c", "300", "-w", "60")
     pinging = a1.start("ping", *options, OUTSIDE, stdout=subprocess.PIPE)
-    transfer = run_transfer_during(site, a1, site.one.machine, OUTSIDE, change)
+    transfer = run_transfer_during(harness, a1, harness.one.machine, OUTSIDE, change)
     output = pinging.communicate()[0].decode()
     assert transfer.gap_s < 0.5
     replies = {int(number) for number in re.findall(r"icmp_seq=(\d+) ttl", output)}
     assert set(range(1, 301)) - replies == set()
 
 
-def test_agent_restart_restores_missing_configuration(site: Site) -> None:
+def test_agent_restart_restores_missing_configuration(harness: Harness) -> None:
     """Manually removed interfaces, routes, addresses and rules are all recreated."""
-    namespace = site.one.space
+    namespace = harness.one.space
     router = next(name for name in list_namespaces(namespace) if "-r-" in name)
     run("ip", "-n", router, "route", "del", "default")
     run("ip", "-n", router, "addr", "del", f"{FLOATING}/32", "dev", f"port{GATEWAY_PORT[:11]}")
     run("ip", "-n", namespace, "link", "del", f"leg{INTERFACE_A[:11]}")
     run("ip", "-n", namespace, "link", "del", f"leg{DA1[:11]}")
     run(*command_in_namespace(namespace, "nft", "flush", "ruleset"))
-    site.one.stop()
-    site.one.api.report = None
-    site.one.start()
-    until(lambda: site.one.api.report and ROUTER in site.one.api.report.routers)
-    assert until(lambda: site.comes_in(FLOATING, 22))
-    assert site.guests[A1].dhcp() == f"{IPS[A1]}/24"
-    assert not frame_arrives(site.guests[A1], site.guests[A3], FORGED["another address"])
+    harness.one.stop()
+    harness.one.api.report = None
+    harness.one.start()
+    until(lambda: harness.one.api.report and ROUTER in harness.one.api.report.routers)
+    assert until(lambda: harness.comes_in(FLOATING, 22))
+    assert harness.guests[A1].dhcp() == f"{IPS[A1]}/24"
+    assert not frame_arrives(harness.guests[A1], harness.guests[A3], FORGED["another address"])
 
 
-def test_removed_interface_is_recreated_immediately(site: Site) -> None:
+def test_removed_interface_is_recreated_immediately(harness: Harness) -> None:
     """The agent reacts to the kernel's notification without waiting for a full pass."""
-    before = list_interfaces(site)
-    run("ip", "-n", site.one.space, "link", "del", f"leg{INTERFACE_A[:11]}")
+    before = list_interfaces(harness)
+    run("ip", "-n", harness.one.space, "link", "del", f"leg{INTERFACE_A[:11]}")
     until(
-        lambda: len(list_interfaces(site)) == len(before) and list_interfaces(site) != before, 5.0
+        lambda: len(list_interfaces(harness)) == len(before) and list_interfaces(harness) != before,
+        5.0,
     )
-    until(lambda: site.comes_in(FLOATING, 22))
+    until(lambda: harness.comes_in(FLOATING, 22))
 
 
-def test_moved_router_is_reachable_immediately(site: Site) -> None:
+def test_moved_router_is_reachable_immediately(harness: Harness) -> None:
     """After failover to another host, guests reach the router before table entries expire."""
-    a1, a3 = site.guests[A1], site.guests[A3]
+    a1, a3 = harness.guests[A1], harness.guests[A3]
     assert a1.pings("10.0.0.1")
-    site.one.stop(signal.SIGKILL)
-    router = next(name for name in list_namespaces(site.one.space) if "-r-" in name)
+    harness.one.stop(signal.SIGKILL)
+    router = next(name for name in list_namespaces(harness.one.space) if "-r-" in name)
     run("ip", "-n", router, "link", "set", f"port{INTERFACE_A[:11]}", "down")
-    site.cloud.version += 1
-    state = site.cloud.state("two")
-    router_there = msgspec.structs.replace(site.cloud.router, gateway=None, gateway_addresses=())
-    site.two.want(msgspec.structs.replace(state, routers=(router_there,)))
+    harness.cloud.version += 1
+    state = harness.cloud.state("two")
+    router_there = msgspec.structs.replace(harness.cloud.router, gateway=None, gateway_addresses=())
+    harness.two.set_desired_state(msgspec.structs.replace(state, routers=(router_there,)))
     started = load_clock.now_s()
     until(lambda: a3.pings("10.0.0.1") and a1.pings("10.0.0.1"))
     assert load_clock.now_s() - started < 4
-    site.cloud.version += 1
-    site.two.want(site.cloud.state("two"))
-    site.one.api.report = None
-    site.one.start()
-    until(lambda: site.one.api.report and ROUTER in site.one.api.report.routers)
+    harness.cloud.version += 1
+    harness.two.set_desired_state(harness.cloud.state("two"))
+    harness.one.api.report = None
+    harness.one.start()
+    until(lambda: harness.one.api.report and ROUTER in harness.one.api.report.routers)
     until(lambda: a1.pings(OUTSIDE))
 
 
-def test_ports_missing_from_the_desired_state_are_kept(site: Site) -> None:
+def test_ports_missing_from_the_desired_state_are_kept(harness: Harness) -> None:
     """The API's database may have been restored from a backup.
 
     Guests keep working, even after the agent restarts.
     """
     for _ in range(2):
-        site.cloud.version += 1
-        report = site.two.want(HostState(f"v{site.cloud.version}", "two", gone=()))
+        harness.cloud.version += 1
+        report = harness.two.set_desired_state(
+            HostState(f"v{harness.cloud.version}", "two", gone=())
+        )
         assert {A2, B2} <= report.retained.keys()
         assert {A2, B2} <= set(report.ports)
-        assert site.guests[A2].pings(IPS[A1])
-        site.two.stop(signal.SIGKILL)
-        site.two.start()
-    site.cloud.version += 1
-    report = site.two.want(HostState(f"v{site.cloud.version}", "two", gone=(A2,)))
+        assert harness.guests[A2].pings(IPS[A1])
+        harness.two.stop(signal.SIGKILL)
+        harness.two.start()
+    harness.cloud.version += 1
+    report = harness.two.set_desired_state(
+        HostState(f"v{harness.cloud.version}", "two", gone=(A2,))
+    )
     assert A2 not in report.ports
     assert B2 in report.ports
-    site.make()
+    harness.apply()
 
 
-def test_networks_that_are_no_longer_desired_are_removed(site: Site) -> None:
+def test_networks_that_are_no_longer_desired_are_removed(harness: Harness) -> None:
     """A host without ports keeps nothing of a network, and cleanup leaves nothing at all."""
-    site.cloud.version += 1
-    empty = HostState(f"v{site.cloud.version}", "two")
-    report = site.two.want(empty)
+    harness.cloud.version += 1
+    empty = HostState(f"v{harness.cloud.version}", "two")
+    report = harness.two.set_desired_state(empty)
     assert report.ports == ()
-    until(lambda: list_namespaces(site.two.space) == [site.two.space])
-    left = run("ip", "-n", site.two.space, "-o", "link").splitlines()
+    until(lambda: list_namespaces(harness.two.space) == [harness.two.space])
+    left = run("ip", "-n", harness.two.space, "-o", "link").splitlines()
     assert len(left) == 1
-    for host in (site.one, site.two):
+    for host in (harness.one, harness.two):
         host.stop()
         host.clean()
         assert list_namespaces(host.space) == []
         assert not Path("/run/ringstack", host.space).exists()
-    assert "rs" not in site.outside("ip", "-o", "link")
+    assert "rs" not in harness.run_externally("ip", "-o", "link")
 
 
-def test_hosts_have_distinct_namespaces(site: Site) -> None:
-    hosts: list[Host] = [site.one, site.two]
+def test_hosts_have_distinct_namespaces(harness: Harness) -> None:
+    hosts: list[Host] = [harness.one, harness.two]
     assert len({host.space for host in hosts}) == 2

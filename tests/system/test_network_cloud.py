@@ -24,17 +24,17 @@ OUTSIDE = "172.24.4.1"  # The machine's own address on the external network.
 TIMEOUT_S = 40.0
 
 
-class Site:
+class Harness:
     """A project network with one guest, behind a router with an external gateway."""
 
     def __init__(self, network_cloud: Cloud) -> None:
-        self.cloud, self.api = network_cloud, network_cloud.site
-        self.public = network_cloud.site.outside()
-        self.net, self.subnet = network_cloud.site.network("10.0.0.0/24")
-        self.router = network_cloud.site.router(self.subnet, outside=self.public)
-        group = network_cloud.site.make("security_group", who="admin", name="open")["id"]
+        self.cloud, self.api = network_cloud, network_cloud.harness
+        self.public = network_cloud.harness.external_network()
+        self.net, self.subnet = network_cloud.harness.network("10.0.0.0/24")
+        self.router = network_cloud.harness.router(self.subnet, outside=self.public)
+        group = network_cloud.harness.create("security_group", who="admin", name="open")["id"]
         rule = {"direction": "ingress", "ethertype": "IPv4", "security_group_id": group}
-        network_cloud.site.make("security_group_rule", who="admin", **rule)
+        network_cloud.harness.create("security_group_rule", who="admin", **rule)
         self.port = network_cloud.port(
             self.net, dns_name="web.example.org", security_groups=[group]
         )
@@ -54,10 +54,10 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    """Provide one site for all tests in this module, each of which must restore it."""
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harness]:
+    """Provide one harness for all tests in this module, each of which must restore it."""
     with cloud(tmp_path_factory.mktemp("cloud")) as network_cloud:
-        yield Site(network_cloud)
+        yield Harness(network_cloud)
 
 
 def resolves(guest: Guest, name: str) -> bool:
@@ -67,39 +67,41 @@ def resolves(guest: Guest, name: str) -> bool:
     return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
-def test_dotted_dns_name_gets_an_address_and_resolves(site: Site) -> None:
+def test_dotted_dns_name_gets_an_address_and_resolves(harness: Harness) -> None:
     """A name stops resolving when its port is deleted, even if a DHCP lease remains."""
-    assert site.guest.address().startswith("10.0.0.")
-    assert resolves(site.guest, "web.example.org.openstacklocal")
-    gone = site.cloud.port(site.net, dns_name="gone")
-    assert site.cloud.sync() == {}
-    site.cloud.guest(gone, "gone").unplug()
-    until(lambda: resolves(site.guest, "gone.openstacklocal"), TIMEOUT_S, "the name to come")
-    site.api.call("DELETE", f"/ports/{gone['id']}", who="admin")
-    assert site.cloud.sync() == {}
-    host = site.cloud.hosts[0]
+    assert harness.guest.address().startswith("10.0.0.")
+    assert resolves(harness.guest, "web.example.org.openstacklocal")
+    gone = harness.cloud.port(harness.net, dns_name="gone")
+    assert harness.cloud.sync() == {}
+    harness.cloud.guest(gone, "gone").unplug()
+    until(lambda: resolves(harness.guest, "gone.openstacklocal"), TIMEOUT_S, "the name to come")
+    harness.api.call("DELETE", f"/ports/{gone['id']}", who="admin")
+    assert harness.cloud.sync() == {}
+    host = harness.cloud.hosts[0]
     host.stop()
     host.start()  # Forces the full reconcile pass that otherwise runs once a minute.
     until(
         lambda: (
-            resolves(site.guest, "web.example.org.openstacklocal")
-            and not resolves(site.guest, "gone.openstacklocal")
+            resolves(harness.guest, "web.example.org.openstacklocal")
+            and not resolves(harness.guest, "gone.openstacklocal")
         ),
         TIMEOUT_S,
         "the name to go",
     )
 
 
-def test_external_port_range_forwards_to_one_internal_port(site: Site) -> None:
+def test_external_port_range_forwards_to_one_internal_port(harness: Harness) -> None:
     """The router also keeps working for other traffic."""
-    site.guest.serve(80)
-    forwarding = site.api.make("floatingip", who="admin", floating_network_id=site.public["id"])
-    fields = {"protocol": "tcp", "internal_port_id": site.port["id"], "internal_port": 80}
+    harness.guest.serve(80)
+    forwarding = harness.api.create(
+        "floatingip", who="admin", floating_network_id=harness.public["id"]
+    )
+    fields = {"protocol": "tcp", "internal_port_id": harness.port["id"], "internal_port": 80}
     fields |= {"external_port_range": "8000:8010"}
     path = f"/floatingips/{forwarding['id']}/port_forwardings"
-    assert site.api.call("POST", path, {"port_forwarding": fields}, who="admin").status == 201
-    assert site.cloud.sync() == {}
-    machine = site.cloud.hosts[0].machine
+    assert harness.api.call("POST", path, {"port_forwarding": fields}, who="admin").status == 201
+    assert harness.cloud.sync() == {}
+    machine = harness.cloud.hosts[0].machine
 
     def connects(port: int) -> bool:
         address = (forwarding["floating_ip_address"], port)
@@ -110,27 +112,27 @@ def test_external_port_range_forwards_to_one_internal_port(site: Site) -> None:
         return True
 
     assert [connects(port) for port in (8000, 8007, 8010, 8011)] == [True, True, True, False]
-    assert site.guest.pings(OUTSIDE)
+    assert harness.guest.pings(OUTSIDE)
 
 
-def test_extra_routes_match_the_api(site: Site) -> None:
+def test_extra_routes_match_the_api(harness: Harness) -> None:
     """Several next hops for a destination, one, and none each take effect immediately."""
     two_hops = ("192.0.2.0/24", "10.0.0.8"), ("192.0.2.0/24", "10.0.0.9")
-    both = site.routes(*two_hops)
+    both = harness.routes(*two_hops)
     assert "nexthop via 10.0.0.8" in both
     assert "nexthop via 10.0.0.9" in both
-    assert "192.0.2.0/24 via 10.0.0.9 dev" in site.routes(two_hops[1])
-    assert "192.0.2.0" not in site.routes()
+    assert "192.0.2.0/24 via 10.0.0.9 dev" in harness.routes(two_hops[1])
+    assert "192.0.2.0" not in harness.routes()
 
 
-def test_extra_route_to_a_connected_subnet_is_reversible(site: Site) -> None:
+def test_extra_route_to_a_connected_subnet_is_reversible(harness: Harness) -> None:
     """The route diverts traffic to its next hop, and removing it restores the old state."""
-    before = site.kernel_routes()
-    during = site.routes(("10.0.0.0/24", "10.0.0.9"))
+    before = harness.kernel_routes()
+    during = harness.routes(("10.0.0.0/24", "10.0.0.9"))
     assert "10.0.0.0/25 via 10.0.0.9" in during
-    assert not site.guest.pings(OUTSIDE)
-    assert site.routes() == before
-    assert site.guest.pings(OUTSIDE)
+    assert not harness.guest.pings(OUTSIDE)
+    assert harness.routes() == before
+    assert harness.guest.pings(OUTSIDE)
 
 
 @pytest.mark.parametrize(
@@ -144,36 +146,36 @@ def test_extra_route_to_a_connected_subnet_is_reversible(site: Site) -> None:
         ("addr flush to 10.0.0.1",),
     ],
 )
-def test_manual_changes_are_reverted_promptly(site: Site, commands: tuple[str, ...]) -> None:
+def test_manual_changes_are_reverted_promptly(harness: Harness, commands: tuple[str, ...]) -> None:
     """Drift is repaired without any other change, before the next full reconcile pass."""
-    before = site.kernel_routes()
+    before = harness.kernel_routes()
     for command in commands:
-        site.cloud.inside(site.router, "ip", *command.split())
-    assert site.kernel_routes() != before
-    until(lambda: site.kernel_routes() == before, TIMEOUT_S, "the router's routes")
-    assert site.guest.pings(OUTSIDE)
+        harness.cloud.inside(harness.router, "ip", *command.split())
+    assert harness.kernel_routes() != before
+    until(lambda: harness.kernel_routes() == before, TIMEOUT_S, "the router's routes")
+    assert harness.guest.pings(OUTSIDE)
 
 
 def test_dnsmasq_files_written_before_an_agent_crash_are_reloaded(
-    site: Site,
+    harness: Harness,
 ) -> None:
     """The next agent reloads files that are newer than dnsmasq's last reload."""
-    host = site.cloud.hosts[0]
+    host = harness.cloud.hosts[0]
     host.stop(signal.SIGKILL)
-    directory = Path("/run/ringstack", host.space, site.net["id"])
+    directory = Path("/run/ringstack", host.space, harness.net["id"])
     names = directory / "names"
     text = names.read_text()
     names.write_text("")
     run("pkill", "-HUP", "--pidfile", str(directory / "pid"))
     until(
-        lambda: not resolves(site.guest, "web.example.org.openstacklocal"),
+        lambda: not resolves(harness.guest, "web.example.org.openstacklocal"),
         TIMEOUT_S,
         "the name to go",
     )
     names.write_text(text)
     (directory / "read").write_text("older")
     host.start()
-    until(lambda: resolves(site.guest, "web.example.org.openstacklocal"), TIMEOUT_S, "the name")
+    until(lambda: resolves(harness.guest, "web.example.org.openstacklocal"), TIMEOUT_S, "the name")
 
 
 def test_low_mtu_underlay_loses_no_packets(tmp_path: Path) -> None:
@@ -181,15 +183,15 @@ def test_low_mtu_underlay_loses_no_packets(tmp_path: Path) -> None:
     with cloud(tmp_path, 2, mtu=1420) as network_cloud:
         for host in network_cloud.hosts:
             host.start()
-        net, _ = network_cloud.site.network("10.0.0.0/24")
-        group = network_cloud.site.make("security_group", who="admin", name="open")["id"]
+        net, _ = network_cloud.harness.network("10.0.0.0/24")
+        group = network_cloud.harness.create("security_group", who="admin", name="open")["id"]
         rule = {"direction": "ingress", "ethertype": "IPv4", "security_group_id": group}
-        network_cloud.site.make("security_group_rule", who="admin", **rule)
+        network_cloud.harness.create("security_group_rule", who="admin", **rule)
         ports = [
             network_cloud.port(net, host, security_groups=[group]) for host in network_cloud.hosts
         ]
         assert network_cloud.sync() == {}
-        assert network_cloud.site.show("network", net["id"])["mtu"] == 1370
+        assert network_cloud.harness.show("network", net["id"])["mtu"] == 1370
         guests = [
             network_cloud.guest(port, f"guest{number}", network_cloud.hosts[number])
             for number, port in enumerate(ports)
@@ -252,19 +254,19 @@ def test_host_nat_gives_guests_egress_only_when_enabled(tmp_path: Path) -> None:
         network_cloud.lab.processes.append(
             subprocess.Popen(command_in_namespace(external, *resolver))
         )
-        site = Site(network_cloud)
-        assert site.guest.pings(OUTSIDE)
-        assert not site.guest.pings(REMOTE_IP)
+        harness = Harness(network_cloud)
+        assert harness.guest.pings(OUTSIDE)
+        assert not harness.guest.pings(REMOTE_IP)
         host.stop()
         network_cloud.settings(host, nat=True, name_servers=[REMOTE_IP])
         host.start()
-        until(lambda: site.guest.pings(REMOTE_IP), TIMEOUT_S, "the way out")
-        until(lambda: resolves(site.guest, "world.example"), TIMEOUT_S, "a name of the world")
+        until(lambda: harness.guest.pings(REMOTE_IP), TIMEOUT_S, "the way out")
+        until(lambda: resolves(harness.guest, "world.example"), TIMEOUT_S, "a name of the world")
         run("ip", "-n", host.machine, "link", "set", "eth0", "down")
         run("ip", "-n", host.machine, "link", "set", "eth0", "name", "docker0", "up")
         assert run(*command_in_namespace(host.machine, "ping", "-c", "1", "-W", "2", REMOTE_IP))
         # Docker's containers stay as isolated as Docker made them.
-        assert not site.guest.pings(REMOTE_IP)
+        assert not harness.guest.pings(REMOTE_IP)
         host.stop()
         host.clean()
         ruleset = run(*command_in_namespace(host.machine, "nft", "list", "ruleset"))

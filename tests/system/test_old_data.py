@@ -60,9 +60,9 @@ def check_control_plane(env: dict[str, str]) -> None:
         contents.PROJECT,
     )
     admin = contents.admin_client(env)
-    image = admin.named("/image/v2/images", "images", contents.IMAGE)
+    image = admin.id_of("/image/v2/images", "images", contents.IMAGE)
     assert admin.call("GET", f"/image/v2/images/{image}/file") == contents.disk_contents()
-    snapshot = admin.named("/volume/v3/snapshots", "snapshots", contents.SNAPSHOT)
+    snapshot = admin.id_of("/volume/v3/snapshots", "snapshots", contents.SNAPSHOT)
     request = {"name": "again", "size": 1, "snapshot_id": snapshot}
     volume = admin.call("POST", "/volume/v3/volumes", {"volume": request})["volume"]["id"]
     admin.until(f"/volume/v3/volumes/{volume}", "volume", "available")
@@ -73,4 +73,4 @@ def check_control_plane(env: dict[str, str]) -> None:
     image_bytes = admin.call("GET", f"/image/v2/images/{upload['image_id']}/file")
     assert image_bytes.startswith(contents.disk_contents())
     assert not image_bytes[len(contents.disk_contents()) :].strip(b"\0")
-    admin.named("/network/v2.0/networks", "networks", "net")
+    admin.id_of("/network/v2.0/networks", "networks", "net")

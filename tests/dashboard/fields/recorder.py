@@ -34,33 +34,35 @@ class Exchange(NamedTuple):
 class Recorder:
     """A frozen cloud: its clock and workers are stopped, and `restore` undoes every change."""
 
-    def __init__(self, site: ConsoleHarness, user: ConsoleUser, directory: Path) -> None:
-        assert site.ring is not None
-        self._site, self._token, self._calls = site, user.token, list[str]()
+    def __init__(self, harness: ConsoleHarness, user: ConsoleUser, directory: Path) -> None:
+        assert harness.ring is not None
+        self._harness, self._token, self._calls = harness, user.token, list[str]()
         self._directory = directory
-        site.run(site.stop_workers())
-        now_us = site.env.wall_us()
-        vars(site.env)["wall_us"] = lambda: now_us
-        env, objects = copy.copy(site.env), cast("Any", self)
+        harness.run(harness.stop_workers())
+        now_us = harness.env.wall_us()
+        vars(harness.env)["wall_us"] = lambda: now_us
+        env, objects = copy.copy(harness.env), cast("Any", self)
         vars(env)["random_bytes"] = lambda count: b"x" * count  # For generated passwords.
-        self._console = Console(site.site._replace(env=env, apis=self._call_api, objects=objects))
+        self._console = Console(
+            harness.console_context._replace(env=env, apis=self._call_api, objects=objects)
+        )
         self._database = sqlite3.connect(directory / "cloud.db")
         self._database.execute("PRAGMA synchronous=OFF")
         self._saved_database = sqlite3.connect(":memory:")
         self._database.backup(self._saved_database)
         self._known_ids = set(ID.findall("".join(self._saved_database.iterdump())))
-        self._ring, self._saved_ring = site.ring.installation.ring, directory / "saved-ring"
+        self._ring, self._saved_ring = harness.ring.installation.ring, directory / "saved-ring"
         shutil.copytree(self._ring, self._saved_ring)
         self._saved_tables = [
             (table, copy.deepcopy(table))
-            for owner in (site.store.model, site.volumes, site.authority.revoked)
+            for owner in (harness.store.model, harness.volumes, harness.authority.revoked)
             for table in vars(owner).values()
             if isinstance(table, dict | set)
         ]
 
     def restore(self) -> None:
         """Restore the database, the ring, objects, queues, volumes and the revoked tokens."""
-        self._site.queues.close()
+        self._harness.queues.close()
         self._saved_database.backup(self._database)
         shutil.copytree(self._saved_ring, self._ring, dirs_exist_ok=True)
         for table, saved in self._saved_tables:
@@ -96,8 +98,8 @@ class Recorder:
         encoded = {name.encode(): value.encode() for name, value in headers.items()}
         self._calls = []
         request = _with_body(Request(form.method, url.path, query, encoded), body)
-        response = self._site.run(self._console.handle(request))
-        text = self._site.run(read_response_body(response)).decode("utf-8", "replace")
+        response = self._harness.run(self._console.handle(request))
+        text = self._harness.run(read_response_body(response)).decode("utf-8", "replace")
         return Exchange(response.status, text, self._calls)
 
     async def _call_api(self, request: Request) -> Response:
@@ -105,14 +107,14 @@ class Recorder:
         headers = {name.decode(): value.decode() for name, value in request.headers.items()}
         self._record(request.method, f"{request.path}?{request.query}", headers, body)
         unread = Request(request.method, request.path, request.query, request.headers)
-        return await self._site.site.apis(_with_body(unread, body))
+        return await self._harness.console_context.apis(_with_body(unread, body))
 
     async def call(
         self, method: str, path: str, body: bytes = b"", *, headers: dict[str, str]
     ) -> Any:
         """Record a request to the object store, and send it."""
         self._record(method, path, headers, body)
-        return await self._site.store.call(method, path, body, headers=headers)
+        return await self._harness.store.call(method, path, body, headers=headers)
 
     def _record(self, method: str, target: str, headers: dict[str, str], body: bytes) -> None:
         recorded = sorted(item for item in headers.items() if item[0].lower() not in TOKEN_HEADERS)

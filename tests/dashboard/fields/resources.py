@@ -27,8 +27,8 @@ NETWORK, IDENTITY = "/network/v2.0", "/identity/v3"
 class Resources:
     """The creator of the administrator's resources."""
 
-    def __init__(self, site: ConsoleHarness, admin: ConsoleUser) -> None:
-        self._site, self._admin = site, admin
+    def __init__(self, harness: ConsoleHarness, admin: ConsoleUser) -> None:
+        self._harness, self._admin = harness, admin
         projects = self._api("GET", f"{IDENTITY}/auth/projects")["projects"]
         self._project = next(project["id"] for project in projects if project["name"] == "admin")
 
@@ -41,11 +41,11 @@ class Resources:
         enroll_node(self._admin.post, "rack1", 1)
         self._post("/machine/rack1/add-port", mac="52:54:00:12:35:01")
         self._create_volumes()  # Advances the clock, which would expire the host's heartbeat.
-        hypervisor = FakeHypervisor(self._site.env, Capacity(16, 4096, 100, "QEMU", 7, "host"))
-        api = LocalApi(self._site.context.require(ComputeService), "host")
+        hypervisor = FakeHypervisor(self._harness.env, Capacity(16, 4096, 100, "QEMU", 7, "host"))
+        api = LocalApi(self._harness.context.require(ComputeService), "host")
         agent = Agent("host", hypervisor, api, CommandLog(directory / "commands.json"))
-        self._site.run(agent.reconcile_once())
-        task = self._site.loop.create_task(agent.run_forever())
+        self._harness.run(agent.reconcile_once())
+        task = self._harness.loop.create_task(agent.run_forever())
         try:
             network = self._create_networks()
             self._create_servers(network)
@@ -54,10 +54,10 @@ class Resources:
             self._create_identities()
             self._create_stacks_and_alarms()
             spare = HostReport("", Capacity(16, 4096, 100, "QEMU", 7, "spare"))
-            self._site.run(LocalApi(api._service, "spare").report(spare))  # A migration target.
+            self._harness.run(LocalApi(api._service, "spare").report(spare))  # A migration target.
         finally:
             task.cancel()
-            self._site.run(asyncio.wait([task]))
+            self._harness.run(asyncio.wait([task]))
 
     def rejected_forms(self) -> list[LoadedPage]:
         """Return the pages with fields that appear only after a rejected submission."""
@@ -70,7 +70,7 @@ class Resources:
         ]
 
     def _api(self, method: str, path: str, body: Any = None) -> Any:
-        reply = self._site.call_api(self._admin, method, path, body)
+        reply = self._harness.call_api(self._admin, method, path, body)
         assert reply.status < 300, reply
         return reply.body
 
@@ -86,12 +86,12 @@ class Resources:
         for _ in range(POLLS_MAX):
             if not TRANSITIONAL_STATUS.search(json.dumps(body := self._api("GET", path))):
                 return body
-            self._site.run(asyncio.sleep(POLL_INTERVAL_S))
+            self._harness.run(asyncio.sleep(POLL_INTERVAL_S))
         raise AssertionError(body)
 
     def _swift(self, method: str, name: str) -> None:
         path, headers = f"/v1/AUTH_{self._project}/{name}", {"X-Auth-Token": self._admin.token}
-        reply = self._site.run(self._site.store.call(method, path, b"", headers=headers))
+        reply = self._harness.run(self._harness.store.call(method, path, b"", headers=headers))
         assert reply.status < 300, reply
 
     def _create_buckets(self) -> None:
@@ -133,7 +133,7 @@ class Resources:
             self._settle(f"{api}/snapshots/detail")
             self._create(api, "backup", name=name, volume_id=volume)
             self._settle(f"{api}/backups/detail")
-        self._site.env.advance(60)  # The length of the volumes' recovery window.
+        self._harness.env.advance(60)  # The length of the volumes' recovery window.
 
     def _create_networks(self) -> str:
         """Create networks, and return the ID of one that is routed to both external networks."""
@@ -175,7 +175,7 @@ class Resources:
         self._settle(f"{api}/volumes/detail")
 
     def _create_database(self, hypervisor: FakeHypervisor, network: str) -> None:
-        submit = FakeEngines(self._site, self._admin, hypervisor).change
+        submit = FakeEngines(self._harness, self._admin, hypervisor).change
         flavor = self._api("GET", "/compute/v2.1/flavors")["flavors"][0]["id"]
         fields = {"datastore": "postgresql/17.6", "flavor": flavor, "network": network}
         page = submit("/console/databases", name="shop", size="1", database="orders", **fields)
@@ -183,7 +183,7 @@ class Resources:
 
     def _create_load_balancer(self) -> None:
         """Create a load balancer with an HTTPS listener, and a pool without a monitor."""
-        site, admin = self._site, self._admin
+        harness, admin = self._harness, self._admin
         [subnet] = self._api("GET", f"{NETWORK}/subnets?cidr=10.0.1.0/24")["subnets"]
         certificate = upload_certificate(admin, "shop.example.org")
         fields = {
@@ -191,7 +191,7 @@ class Resources:
             "protocol": "TERMINATED_HTTPS",
             "certificate": certificate,
         }
-        change(site, admin, "/console/load-balancers", name="shop", **fields)
+        change(harness, admin, "/console/load-balancers", name="shop", **fields)
 
     def _create_identities(self) -> None:
         group = self._create(IDENTITY, "group", name="team")

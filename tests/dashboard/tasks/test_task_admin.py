@@ -21,8 +21,8 @@ def open_from_menu(page: Any, name: str) -> None:
 def test_find_the_project_that_uses_the_most_space(
     page: Any, cloud: RunningCloud, resources: CloudResources
 ) -> None:
-    resources.make("project", "project", name="zz-idle")
-    resources.make("volume", "volume", name="usage-data", size=3)
+    resources.create("project", "project", name="zz-idle")
+    resources.create("volume", "volume", name="usage-data", size=3)
     resources.s3.create_bucket(Bucket="usage-objects")
     resources.s3.put_object(Bucket="usage-objects", Key="a", Body=bytes(50_000))
     open_from_menu(page, "Usage by project")
@@ -40,7 +40,7 @@ def test_find_the_project_that_uses_the_most_space(
 
 
 def test_find_the_user_that_deleted_a_volume(page: Any, resources: CloudResources) -> None:
-    volume = resources.make("volume", "volume", name="ledger", size=1)
+    volume = resources.create("volume", "volume", name="ledger", size=1)
     resources.api_request("DELETE", f"/volume/v3/volumes/{volume}")
     wait_until(lambda: volume not in {entry["id"] for entry in resources.all("volume")})
     open_from_menu(page, "Activity")

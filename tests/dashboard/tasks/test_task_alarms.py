@@ -60,7 +60,7 @@ def assert_accessible(page: Any) -> None:
 def test_volume_alarm_fires_and_is_edited_and_disabled(
     page: Any, cloud: RunningCloud, resources: CloudResources
 ) -> None:
-    volume = resources.make("volume", "volume", name=NAME, size=2)
+    volume = resources.create("volume", "volume", name=NAME, size=2)
     wait_for_measurement(resources, volume, "volume.size")
     page.goto(f"{origin_of(cloud)}/console/volume/{volume}/measurements")
     page.get_by_role("link", name="Create alarm").click()

@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 def test_search_by_keyboard_finds_a_router_by_address(page: Any, resources: CloudResources) -> None:
     gateway = {"network_id": resources.id_of("network", "public")}
-    router_id = resources.make("router", "router", name="sought", external_gateway_info=gateway)
+    router_id = resources.create("router", "router", name="sought", external_gateway_info=gateway)
     path = f"/network/v2.0/routers/{router_id}"
     router = resources.api_request("GET", path)["router"]
     page.keyboard.press("/")
@@ -39,8 +39,8 @@ def test_search_by_keyboard_finds_a_router_by_address(page: Any, resources: Clou
 
 def test_search_finds_a_server_by_name_and_id(page: Any, resources: CloudResources) -> None:
     """The flavor is too large for any host, so no guest starts."""
-    flavor = resources.make("flavor", "flavor", name="sought", ram=40_000, vcpus=1, disk=1)
-    server_id = resources.make(
+    flavor = resources.create("flavor", "flavor", name="sought", ram=40_000, vcpus=1, disk=1)
+    server_id = resources.create(
         "server",
         "server",
         name="sought-server",

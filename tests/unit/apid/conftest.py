@@ -11,7 +11,7 @@ from tests.support.compute_harness import ComputeHarness
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])
-def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ComputeHarness]:
+def harness(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ComputeHarness]:
     """Provide real services with in-memory hosts and volumes, on SQLite and PostgreSQL."""
     url = ""
     if request.param == "postgresql":

@@ -26,114 +26,114 @@ from volume.contract import BLOCK_STORAGE, IMAGES
 GIB = 1 << 30
 
 
-def checker_of(site: ComputeHarness) -> Checker:
-    return Checker(Services(site.service, site.volumes.service, site.images.library))
+def checker_of(harness: ComputeHarness) -> Checker:
+    return Checker(Services(harness.service, harness.volumes.service, harness.images.library))
 
 
-def difference_codes(site: ComputeHarness) -> list[str]:
+def difference_codes(harness: ComputeHarness) -> list[str]:
     """Refresh the host reports, run one check and return the sorted difference codes."""
-    for name in site.agents:
-        site.report(name)
-    result = site.run(checker_of(site).check())
+    for name in harness.agents:
+        harness.report(name)
+    result = harness.run(checker_of(harness).check())
     assert not result.notes
     return sorted(difference.code for difference in result.differences)
 
 
-def repair(site: ComputeHarness, *remove: str) -> RepairResult:
+def repair(harness: ComputeHarness, *remove: str) -> RepairResult:
     """Repair all detected differences and run the resulting jobs."""
-    checker = checker_of(site)
-    request = RepairRequest(site.run(checker.check()).differences, remove)
-    result: RepairResult = site.run(checker.repair(request))
-    site.run_until_idle()
+    checker = checker_of(harness)
+    request = RepairRequest(harness.run(checker.check()).differences, remove)
+    result: RepairResult = harness.run(checker.repair(request))
+    harness.run_until_idle()
     assert not result.failed
     return result
 
 
-def change_database(site: ComputeHarness, act: Callable[[Connection], Awaitable[Any]]) -> None:
-    site.volumes.do(act)
+def change_database(harness: ComputeHarness, act: Callable[[Connection], Awaitable[Any]]) -> None:
+    harness.volumes.transact(act)
 
 
-def populate_cloud(site: ComputeHarness) -> str:
+def populate_cloud(harness: ComputeHarness) -> str:
     """Create a server with an attached, snapshotted volume, and also a deleted server."""
-    deleted_id, name = site.boot()["id"], site.boot()["id"]
-    assert site.call("DELETE", f"/servers/{deleted_id}").status == 204
-    volume = site.volumes.add(size_gb=3)
+    deleted_id, name = harness.boot()["id"], harness.boot()["id"]
+    assert harness.call("DELETE", f"/servers/{deleted_id}").status == 204
+    volume = harness.volumes.add(size_gb=3)
     body = {"volumeAttachment": {"volumeId": volume.id}}
-    assert site.call("POST", f"/servers/{name}/os-volume_attachments", body).status == 200
-    site.run_until_idle()
-    site.volumes.do(
-        lambda db: site.volumes.api.snapshot_create(db, site.volumes.demo, volume.id, "s")
+    assert harness.call("POST", f"/servers/{name}/os-volume_attachments", body).status == 200
+    harness.run_until_idle()
+    harness.volumes.transact(
+        lambda db: harness.volumes.api.snapshot_create(db, harness.volumes.demo, volume.id, "s")
     )
-    site.run_until_idle()
+    harness.run_until_idle()
     return str(name)
 
 
-def test_injected_inconsistencies_are_detected_and_repaired(site: ComputeHarness) -> None:
+def test_injected_inconsistencies_are_detected_and_repaired(harness: ComputeHarness) -> None:
     """Normal use leaves no difference; leftovers, wrong totals and wrong states are fixed."""
-    name = populate_cloud(site)
-    assert difference_codes(site) == []
-    (deleted_id,) = [row["id"] for row in site.volumes.rows(servers.TABLE) if row["deleted_us"]]
-    counted = site.run(checker_of(site).check()).looked["servers"]
-    assert counted == len(site.volumes.rows(servers.TABLE)) - 1
+    name = populate_cloud(harness)
+    assert difference_codes(harness) == []
+    (deleted_id,) = [row["id"] for row in harness.volumes.rows(servers.TABLE) if row["deleted_us"]]
+    counted = harness.run(checker_of(harness).check()).looked["servers"]
+    assert counted == len(harness.volumes.rows(servers.TABLE)) - 1
     volume, port = (
-        site.volumes.add(),
-        site.networks.add(device_id=deleted_id, device_owner="compute:nova"),
+        harness.volumes.add(),
+        harness.networks.add(device_id=deleted_id, device_owner="compute:nova"),
     )
-    nic = next(row for row in site.volumes.rows(servers.NICS) if row["server_id"] == name)
+    nic = next(row for row in harness.volumes.rows(servers.NICS) if row["server_id"] == name)
 
     async def apart(db: Connection) -> None:
         row = await volumes.get(db, volume.id)
-        await attachments.reserve(db, site.volumes.service, row, instance_id=deleted_id)
+        await attachments.reserve(db, harness.volumes.service, row, instance_id=deleted_id)
         await rows.update_where(db, provider.inventory, {"used": 7}, sa.true())
         await rows.update(db, servers.NICS, nic["id"], {"addresses": []})
 
-    change_database(site, apart)
-    assert set(difference_codes(site)) == {
+    change_database(harness, apart)
+    assert set(difference_codes(harness)) == {
         "attachment-of-deleted-server",
         "interface-addresses",
         "port-of-deleted-server",
         "usage-mismatch",
     }
-    repair(site)
-    assert difference_codes(site) == []
-    assert site.volumes.all_volumes[volume.id].status == "available"
-    assert site.networks.ports[port.id].device_id == ""
-    assert site.status(name) == "ACTIVE"
+    repair(harness)
+    assert difference_codes(harness) == []
+    assert harness.volumes.all_volumes[volume.id].status == "available"
+    assert harness.networks.ports[port.id].device_id == ""
+    assert harness.status(name) == "ACTIVE"
 
 
-def test_unknown_data_and_guests_are_removed_only_by_id(site: ComputeHarness) -> None:
+def test_unknown_data_and_guests_are_removed_only_by_id(harness: ComputeHarness) -> None:
     """After a database restore, ring data and guests without rows may be the only copies."""
-    name = site.boot()["id"]
+    name = harness.boot()["id"]
     block, images = (
-        site.volumes.engine.for_service(service) for service in (BLOCK_STORAGE, IMAGES)
+        harness.volumes.engine.for_service(service) for service in (BLOCK_STORAGE, IMAGES)
     )
-    site.run(block.create("lost", GIB))
-    site.run(images.create("image-lost", GIB))
-    host = site.fakes[site.show(name)["OS-EXT-SRV-ATTR:host"]]
+    harness.run(block.create("lost", GIB))
+    harness.run(images.create("image-lost", GIB))
+    host = harness.fakes[harness.show(name)["OS-EXT-SRV-ATTR:host"]]
     host.machines["stranger"] = host.machines[name]
     expected = ["guest-unknown", "orphaned-image-data", "orphaned-volume-data"]
-    assert difference_codes(site) == expected
-    assert repair(site).mended == ()
-    assert difference_codes(site) == expected
-    assert len(repair(site, "lost", "image-lost", "stranger").mended) == 3
-    assert difference_codes(site) == []
+    assert difference_codes(harness) == expected
+    assert repair(harness).mended == ()
+    assert difference_codes(harness) == expected
+    assert len(repair(harness, "lost", "image-lost", "stranger").mended) == 3
+    assert difference_codes(harness) == []
     assert list(host.machines) == [name]
     assert host.machines[name].power == RUNNING
 
 
-def test_lost_data_is_reported_but_not_repaired(site: ComputeHarness) -> None:
+def test_lost_data_is_reported_but_not_repaired(harness: ComputeHarness) -> None:
     """The data cannot be recovered, and its row is the only remaining record of it."""
-    volume = site.volumes.add()
-    site.run(site.volumes.engine.delete(volume.id))
-    assert difference_codes(site) == ["volume-without-data"]
-    assert repair(site).mended == ()
-    assert volume.id in site.volumes.all_volumes
-    assert IMAGE in site.images.all_images
+    volume = harness.volumes.add()
+    harness.run(harness.volumes.engine.delete(volume.id))
+    assert difference_codes(harness) == ["volume-without-data"]
+    assert repair(harness).mended == ()
+    assert volume.id in harness.volumes.all_volumes
+    assert IMAGE in harness.images.all_images
 
 
 @pytest.mark.parametrize(("node", "status"), [("", 200), ("node2", 403), (None, 403)])
 def test_only_the_local_operator_may_run_checks(
-    site: ComputeHarness, node: str | None, status: int
+    harness: ComputeHarness, node: str | None, status: int
 ) -> None:
     """Requests on the local socket succeed, but not those from other nodes or over HTTP."""
 
@@ -143,4 +143,4 @@ def test_only_the_local_operator_may_run_checks(
     request = Request("GET", "/check", "", {})
     if node is not None:
         request.context[CALLER] = daemon_of(node)
-    assert site.run(checker_of(site).wrap(others)(request)).status == status
+    assert harness.run(checker_of(harness).wrap(others)(request)).status == status

@@ -22,13 +22,13 @@ BLOCKING_TABLES = {rename_host.SERVERS.name, rename_host.ATTACHMENTS.name}
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[ComputeHarness]:
+def harness(tmp_path: Path) -> Iterator[ComputeHarness]:
     harness = ComputeHarness(tmp_path)
     yield harness
     harness.close()
 
 
-def test_rename_accounts_for_every_host_column(site: ComputeHarness) -> None:
+def test_rename_accounts_for_every_host_column(harness: ComputeHarness) -> None:
     def with_hosts(connection: sa.Connection) -> set[str]:
         table_columns = sa.inspect(connection).get_multi_columns().items()
         return {
@@ -39,26 +39,26 @@ def test_rename_accounts_for_every_host_column(site: ComputeHarness) -> None:
         }
 
     async def tables_with_host_column() -> set[str]:
-        async with site.database.read() as db:
+        async with harness.database.read() as db:
             return await db.run_sync(with_hosts)
 
     assert (
         BLOCKING_TABLES
-        <= site.run(tables_with_host_column())
+        <= harness.run(tables_with_host_column())
         <= {*rename_host.HOST_COLUMNS, *HISTORY_TABLES, *BLOCKING_TABLES}
     )
 
 
-def test_host_without_servers_can_be_renamed(site: ComputeHarness) -> None:
+def test_host_without_servers_can_be_renamed(harness: ComputeHarness) -> None:
     """It keeps its ID and aggregates, and cannot take another host's name."""
-    busy = site.show(site.boot()["id"])["OS-EXT-SRV-ATTR:host"]
-    free = next(name for name in site.agents if name != busy)
-    created = site.call("POST", "/os-aggregates", {"aggregate": {"name": "fast"}}, who="admin")
+    busy = harness.show(harness.boot()["id"])["OS-EXT-SRV-ATTR:host"]
+    free = next(name for name in harness.agents if name != busy)
+    created = harness.call("POST", "/os-aggregates", {"aggregate": {"name": "fast"}}, who="admin")
     aggregate_path = f"/os-aggregates/{created.body['aggregate']['id']}"
-    site.call("POST", f"{aggregate_path}/action", {"add_host": {"host": free}}, who="admin")
+    harness.call("POST", f"{aggregate_path}/action", {"add_host": {"host": free}}, who="admin")
 
     async def rename(old: str, new: str) -> dict[str, str]:
-        async with site.database.write() as db:
+        async with harness.database.write() as db:
             await rename_host.check_rename(db, old, new)
             await rename_host.rename(db, old, new)
             return {
@@ -66,12 +66,12 @@ def test_host_without_servers_can_be_renamed(site: ComputeHarness) -> None:
             }
 
     with pytest.raises(Conflict, match="shelve"):
-        site.run(rename(busy, "alpha"))
+        harness.run(rename(busy, "alpha"))
     with pytest.raises(Conflict, match="another host"):
-        site.run(rename(free, busy))
-    before, after = site.run(rename(free, "alpha")), site.run(rename("alpha", "beta"))
+        harness.run(rename(free, busy))
+    before, after = harness.run(rename(free, "alpha")), harness.run(rename("alpha", "beta"))
     assert (after["beta"], free in before, "alpha" in after) == (before["alpha"], False, False)
-    assert site.call("GET", aggregate_path, who="admin").body["aggregate"]["hosts"] == ["beta"]
+    assert harness.call("GET", aggregate_path, who="admin").body["aggregate"]["hosts"] == ["beta"]
 
 
 @pytest.fixture
@@ -81,8 +81,8 @@ def blocks(tmp_path: Path) -> Iterator[BlockStorageHarness]:
     harness.close()
 
 
-async def check_and_rename(site: BlockStorageHarness, old: str, new: str) -> None:
-    async with site.database.write() as db:
+async def check_and_rename(harness: BlockStorageHarness, old: str, new: str) -> None:
+    async with harness.database.write() as db:
         await rename_host.check_rename(db, old, new)
         await rename_host.rename(db, old, new)
 
@@ -91,7 +91,7 @@ def test_rename_updates_the_node_in_attachment_connections(
     blocks: BlockStorageHarness,
 ) -> None:
     """Flushes, snapshots and detaches go to the node named there, also for shelved servers."""
-    fields = {"volume_uuid": blocks.make("volume", size=1)["id"], "connector": {"host": "laptop"}}
+    fields = {"volume_uuid": blocks.create("volume", size=1)["id"], "connector": {"host": "laptop"}}
     created = blocks.call("POST", "/attachments", {"attachment": fields}).body["attachment"]
     blocks.run(check_and_rename(blocks, "node1", "alpha"))
     attachment = blocks.call("GET", f"/attachments/{created['id']}").body["attachment"]

@@ -38,69 +38,69 @@ Work = Callable[[OperateHarness], Awaitable[None]]
 
 def on_cluster(root: Path, work: Work) -> None:
     async def main() -> None:
-        async with OperateHarness(root) as site:
-            await work(site)
+        async with OperateHarness(root) as harness:
+            await work(harness)
 
     asyncio.run(main())
 
 
 def test_only_administrators_are_authorized(tmp_path: Path) -> None:
     """Each route is called as a member and anonymously, with the access matrix's bodies."""
-    site = OperateHarness(tmp_path)
+    harness = OperateHarness(tmp_path)
     rows = [next(iter(row.items())) for row in yaml.safe_load(ACCESS_MATRIX.read_text())]
-    reading = [route for route in site.app.table.routes if route.method == "GET"]
+    reading = [route for route in harness.app.table.routes if route.method == "GET"]
     rows += [(f"GET {route.path}", None) for route in reading if route.rule != PUBLIC]
-    assert len(rows) == len(site.app.table.routes) - 1
+    assert len(rows) == len(harness.app.table.routes) - 1
 
     async def main() -> None:
         for operation, body in rows:
             method, path = operation.split()
             for caller, status in (("member", 403), ("nobody", 401)):
-                reply = await site.call(method, path, body, caller)
+                reply = await harness.call(method, path, body, caller)
                 assert reply.status == status, (operation, reply)
 
     asyncio.run(main())
-    site.cluster.close()
+    harness.cluster.close()
 
 
 def test_documentation_lists_every_operation(tmp_path: Path) -> None:
     """docs/reference/operate.md must match the routing table."""
-    site = OperateHarness(tmp_path)
+    harness = OperateHarness(tmp_path)
     page = REFERENCE_PAGE.read_text()
     served = {
         (
             f"{route.method} {route.path}",
             "none (public)" if route.rule == PUBLIC else f"`{route.rule}`",
         )
-        for route in site.app.table.routes
+        for route in harness.app.table.routes
     }
     assert set(re.findall(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|", page, re.MULTILINE)) == served
     assert f"{len(served)} operations" in page
-    site.cluster.close()
+    harness.cluster.close()
 
 
 def test_stopped_device_is_reported_as_missing(tmp_path: Path) -> None:
     """Its copies are marked missing in the partition map, and all data stays reachable."""
 
-    async def work(site: OperateHarness) -> None:
-        ring = (await site.get("/v1/ring?slices=64"))["ring"]
+    async def work(harness: OperateHarness) -> None:
+        ring = (await harness.get("/v1/ring?slices=64"))["ring"]
         assert ([device["state"] for device in ring["devices"]], ring["missing"]) == (
             ["good"] * 4,
             0,
         )
         assert sum(device["partitions"] for device in ring["devices"]) == 3 * 64
-        await site.stop(2)
-        site.service.ring.invalidate()
-        ring = (await site.get("/v1/ring?slices=64"))["ring"]
+        await harness.stop(2)
+        harness.service.ring.invalidate()
+        ring = (await harness.get("/v1/ring?slices=64"))["ring"]
         stopped = ring["devices"][2]
         assert (stopped["state"], stopped["missing"]) == ("silent", stopped["partitions"])
         places = ring["places"]
         assert {places["copies"][row][column] for row, column in places["missing"]} == {2}
         assert len(places["missing"]) == ring["missing"] == stopped["partitions"]
         assert ring["out_of_reach"] == 0
-        few = (await site.get("/v1/ring?slices=16"))["ring"]["places"]
+        few = (await harness.get("/v1/ring?slices=16"))["ring"]["places"]
         assert (few["each"], len(few["copies"][0])) == (4, 16)
-        assert (await site.call("GET", "/v1/ring?slices=0")).status == 400
+        assert (await harness.call("GET", "/v1/ring?slices=0")).status == 400
 
     on_cluster(tmp_path, work)
 
@@ -108,15 +108,15 @@ def test_stopped_device_is_reported_as_missing(tmp_path: Path) -> None:
 def test_health_and_node_listing(tmp_path: Path) -> None:
     """The findings are those of `ringstack doctor` and name the services that are down."""
 
-    async def work(site: OperateHarness) -> None:
-        body = await site.get("/v1/health")
+    async def work(harness: OperateHarness) -> None:
+        body = await harness.get("/v1/health")
         good_by_name = {finding["name"]: finding["good"] for finding in body["health"]["findings"]}
         # This harness has no Networking service, which counts as disabled.
         assert good_by_name == {"device d0": True, "backup": True, "recovery key": True}
         assert body["ring"]["space"]["full_in_s"] is None
-        nodes = await site.get("/v1/nodes")
+        nodes = await harness.get("/v1/nodes")
         assert [(node["name"], node["devices"]) for node in nodes["nodes"]] == [("n0", 1)]
-        assert (await site.get("/v1/requests?limit=3"))["requests"] == []
+        assert (await harness.get("/v1/requests?limit=3"))["requests"] == []
 
     on_cluster(tmp_path, work)
 
@@ -168,39 +168,39 @@ def test_new_device_continues_the_names_of_its_node() -> None:
 def test_ring_change_lifecycle(tmp_path: Path) -> None:
     """A change is staged, planned, applied as reviewed, paused and rolled back."""
 
-    async def work(site: OperateHarness) -> None:
-        (site.root / "d0" / "log").mkdir(exist_ok=True)
-        disk = site.root / "disk"
+    async def work(harness: OperateHarness) -> None:
+        (harness.root / "d0" / "log").mkdir(exist_ok=True)
+        disk = harness.root / "disk"
         request = {"device": {"path": str(disk), "weight": 2}}
-        rejected = await site.call("POST", "/v1/ring/devices", request)
+        rejected = await harness.call("POST", "/v1/ring/devices", request)
         assert (rejected.status, disk.exists()) == (400, False)
         disk.mkdir()
-        created = await site.call("POST", "/v1/ring/devices", request)
+        created = await harness.call("POST", "/v1/ring/devices", request)
         assert (created.status, created.body["device"]["id"]) == (201, 4)
-        plan = (await site.get("/v1/ring/plan"))["plan"]
+        plan = (await harness.get("/v1/ring/plan"))["plan"]
         assert plan["staged"] == ["add device 4 (d4)"]
         assert plan["partitions"] > 0
         path = "/v1/ring/devices/d1"
-        assert (await site.call("PATCH", path, {"device": {"weight": 0.5}})).status == 204
-        assert (await site.call("PATCH", path, {"device": {"weight": "x"}})).status == 400
-        assert (await site.call("DELETE", "/v1/ring/devices/unknown")).status == 404
+        assert (await harness.call("PATCH", path, {"device": {"weight": 0.5}})).status == 204
+        assert (await harness.call("PATCH", path, {"device": {"weight": "x"}})).status == 400
+        assert (await harness.call("DELETE", "/v1/ring/devices/unknown")).status == 404
         reviewed = {"staged": plan["staged"]}
-        assert (await site.call("POST", "/v1/ring/apply", reviewed)).status == 409
-        reviewed = {"staged": (await site.get("/v1/ring"))["ring"]["staged"]}
-        applied = await site.call("POST", "/v1/ring/apply", reviewed)
+        assert (await harness.call("POST", "/v1/ring/apply", reviewed)).status == 409
+        reviewed = {"staged": (await harness.get("/v1/ring"))["ring"]["staged"]}
+        applied = await harness.call("POST", "/v1/ring/apply", reviewed)
         assert (applied.status, applied.body["plan"]["moving"]) == (202, True)
-        goal = site.service.store.goal()
+        goal = harness.service.store.goal()
         assert isinstance(goal, Goal)
-        throttled = await site.call("PUT", "/v1/ring/throttle", {"throttle": {"paused": True}})
+        throttled = await harness.call("PUT", "/v1/ring/throttle", {"throttle": {"paused": True}})
         assert throttled.body["throttle"] == {"paused": True, "rate_bytes_s": 0}
-        ring = (await site.get("/v1/ring?slices=64"))["ring"]
+        ring = (await harness.get("/v1/ring?slices=64"))["ring"]
         change = ring["change"]
         assert (change["copies"], change["copies_left"]) == (goal.planned_parts,) * 2
         assert (change["paused"], change["percent_moved"]) == (True, 0)
         assert ring["places"]["next"]
         assert sum(device["leaving"] for device in ring["devices"]) == goal.planned_parts
-        assert (await site.call("POST", "/v1/ring/abort")).status == 202
-        assert (await site.get("/v1/ring"))["ring"]["change"]["back"]
+        assert (await harness.call("POST", "/v1/ring/abort")).status == 202
+        assert (await harness.get("/v1/ring"))["ring"]["change"]["back"]
 
     on_cluster(tmp_path, work)
 
@@ -208,19 +208,19 @@ def test_ring_change_lifecycle(tmp_path: Path) -> None:
 def test_serving_device_cannot_be_replaced(tmp_path: Path) -> None:
     """Its replacement would wait forever for the directory."""
 
-    async def work(site: OperateHarness) -> None:
-        rejected = await site.call("POST", "/v1/ring/devices/d1/replace", {"accept_loss": True})
+    async def work(harness: OperateHarness) -> None:
+        rejected = await harness.call("POST", "/v1/ring/devices/d1/replace", {"accept_loss": True})
         assert (rejected.status, "serves" in str(rejected.body)) == (409, True)
-        assert (await site.get("/v1/ring/plan"))["plan"]["staged"] == []
+        assert (await harness.get("/v1/ring/plan"))["plan"]["staged"] == []
 
     on_cluster(tmp_path, work)
 
 
 def test_ring_change_progress_names_the_unresponsive_device(tmp_path: Path) -> None:
-    async def work(site: OperateHarness) -> None:
-        store = site.service.store
-        store.write_goal(Goal(store.draft(), 0, site.epoch.number, 0, 0))
-        progress = await RebalanceMonitor(store, site.cluster).progress(
+    async def work(harness: OperateHarness) -> None:
+        store = harness.service.store
+        store.write_goal(Goal(store.draft(), 0, harness.epoch.number, 0, 0))
+        progress = await RebalanceMonitor(store, harness.cluster).progress(
             {device_id: DeviceSummary({}, {}) for device_id in (0, 1, 3)}
         )
         assert progress is not None
@@ -232,14 +232,14 @@ def test_ring_change_progress_names_the_unresponsive_device(tmp_path: Path) -> N
 def test_why_object_explains_its_placement(tmp_path: Path) -> None:
     """A missing object returns 404, and an incomplete query 400."""
 
-    async def work(site: OperateHarness) -> None:
-        await site.store.create_container(ACCOUNT, "c", policy=None, change={})
-        await site.store.put_object(ObjectName(ACCOUNT, "c", "a/b"), pieces(bytes(9000)), draft)
-        explanation = (await site.get("/v1/why/object?container=c&name=a%2Fb"))["object"]
+    async def work(harness: OperateHarness) -> None:
+        await harness.store.create_container(ACCOUNT, "c", policy=None, change={})
+        await harness.store.put_object(ObjectName(ACCOUNT, "c", "a/b"), pieces(bytes(9000)), draft)
+        explanation = (await harness.get("/v1/why/object?container=c&name=a%2Fb"))["object"]
         assert (explanation["size"], len(explanation["blobs"])) == (9000, 1)
         assert [replica["state"] for replica in explanation["blobs"][0]["copies"]] == ["good"] * 3
         for query, status in (("container=d&name=a", 404), ("container=c", 400)):
-            assert (await site.call("GET", f"/v1/why/object?{query}")).status == status
+            assert (await harness.call("GET", f"/v1/why/object?{query}")).status == status
 
     on_cluster(tmp_path, work)
 
@@ -248,11 +248,11 @@ def test_why_server_explains_its_scheduling(tmp_path: Path) -> None:
     """The operator API queries the compute service with its own service identity."""
     compute = ComputeHarness(tmp_path)
     server = compute.begin()
-    site = OperateHarness(tmp_path, compute.app)
-    explanation = compute.run(site.get(f"/v1/why/server/{server}"))["server"]
+    harness = OperateHarness(tmp_path, compute.app)
+    explanation = compute.run(harness.get(f"/v1/why/server/{server}"))["server"]
     assert explanation["server_id"] == server
-    assert compute.run(site.call("GET", "/v1/why/server/none")).status == 404
-    site.cluster.close()
+    assert compute.run(harness.call("GET", "/v1/why/server/none")).status == 404
+    harness.cluster.close()
     compute.close()
 
 
@@ -316,9 +316,9 @@ def test_concurrent_callers_share_one_cache_refresh() -> None:
 
 
 def test_long_numbers_do_not_bypass_range_checks(tmp_path: Path) -> None:
-    async def work(site: OperateHarness) -> None:
+    async def work(harness: OperateHarness) -> None:
         for path in ("/v1/requests?limit=", "/v1/ring?slices="):
             for value in ("000000001" + "9999", "000000001" + "9" * 4400):
-                assert (await site.call("GET", path + value)).status == 400
+                assert (await harness.call("GET", path + value)).status == 400
 
     on_cluster(tmp_path, work)

@@ -45,15 +45,15 @@ def test_disabling_a_required_service_names_all_dependents() -> None:
 
 
 def test_compute_api_cannot_be_disabled_while_servers_exist(tmp_path: Path) -> None:
-    site = ComputeHarness(tmp_path)
+    harness = ComputeHarness(tmp_path)
     try:
-        site.boot()
+        harness.boot()
         with pytest.raises(Conflict, match="servers exist"):
-            site.run(disable_services(site.database, ["compute-api"]))
+            harness.run(disable_services(harness.database, ["compute-api"]))
         with pytest.raises(Conflict, match="attachments exist"):
-            site.run(disable_services(site.database, ["block-storage"]))
+            harness.run(disable_services(harness.database, ["block-storage"]))
     finally:
-        site.close()
+        harness.close()
 
 
 def test_labels_of_optional_daemons_match_their_wire_protocols() -> None:

@@ -21,7 +21,7 @@ def database_url(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture(scope="module", params=ALL)
-def site(
+def harness(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[IdentityHarness]:
     """Provide a service shared by a module's tests, which must use distinct names."""
@@ -32,7 +32,7 @@ def site(
 
 
 @pytest.fixture(params=ALL)
-def fresh(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IdentityHarness]:
+def private_harness(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IdentityHarness]:
     """Provide a private service for a test that moves the clock or breaks state."""
     harness = IdentityHarness(tmp_path, database_url(request))
     yield harness

@@ -21,28 +21,28 @@ PUSH_TIMEOUT_S = 1.0
 class FeedHarness:
     """A harness's revocation server on a socket, and one service client connected to it."""
 
-    def __init__(self, site: IdentityHarness) -> None:
-        self.site = site
-        self.address = f"unix:{site.directory}/apid.sock"
+    def __init__(self, harness: IdentityHarness) -> None:
+        self.harness = harness
+        self.address = f"unix:{harness.directory}/apid.sock"
         self.followers: RevocationFeed | None = None
-        keyring = Keyring(site.directory / "keys")
+        keyring = Keyring(harness.directory / "keys")
         keyring.load()
-        self.link = IdentityLink(site.env, self.address, KEY, keyring)
+        self.link = IdentityLink(harness.env, self.address, KEY, keyring)
 
     async def serve(self) -> None:
         self.followers = RevocationFeed(
-            self.site.authority, KEY, Lookups(self.site.authority).handlers()
+            self.harness.authority, KEY, Lookups(self.harness.authority).handlers()
         )
         await self.followers.listen(self.address)
 
     def die(self) -> None:
         assert self.followers is not None
         self.followers.close()
-        self.site.authority.database.commit_hooks.remove(self.followers._on_commit)
+        self.harness.authority.database.commit_hooks.remove(self.followers._on_commit)
 
     async def revoke(self, kind: str, key: str) -> None:
-        async with self.site.database.write() as db:
-            await revocations.add(db, kind, key, self.site.env.wall_us())
+        async with self.harness.database.write() as db:
+            await revocations.add(db, kind, key, self.harness.env.wall_us())
 
     async def until_refused(self, token: str) -> None:
         async with asyncio.timeout(PUSH_TIMEOUT_S):
@@ -55,8 +55,8 @@ class FeedHarness:
 
 
 @contextlib.asynccontextmanager
-async def connected_feed(site: IdentityHarness) -> AsyncIterator[FeedHarness]:
-    feed = FeedHarness(site)
+async def connected_feed(harness: IdentityHarness) -> AsyncIterator[FeedHarness]:
+    feed = FeedHarness(harness)
     await feed.serve()
     feed.link.start()
     assert await feed.link.wait_synced(5)

@@ -10,16 +10,19 @@ from tests.support.identity_harness import IdentityHarness
 
 
 @pytest.fixture(scope="module")
-def scene(site: IdentityHarness) -> dict[str, str]:
+def scene(harness: IdentityHarness) -> dict[str, str]:
     """Create a user and a one-member group, with direct and inherited project grants."""
-    ids = {"user": site.make("user", name="u")["id"], "member": site.make("user", name="m")["id"]}
-    ids["group"] = site.make("group", name="g")["id"]
-    ids["domain"] = site.make("domain", name="d")["id"]
-    ids["top"] = site.make("project", name="top", domain_id=ids["domain"])["id"]
-    low = site.make("project", name="low", domain_id=ids["domain"], parent_id=ids["top"])
+    ids = {
+        "user": harness.create("user", name="u")["id"],
+        "member": harness.create("user", name="m")["id"],
+    }
+    ids["group"] = harness.create("group", name="g")["id"]
+    ids["domain"] = harness.create("domain", name="d")["id"]
+    ids["top"] = harness.create("project", name="top", domain_id=ids["domain"])["id"]
+    low = harness.create("project", name="low", domain_id=ids["domain"], parent_id=ids["top"])
     ids["low"] = low["id"]
     for name in ("reader", "member", "manager"):
-        matches = site.admin("GET", f"/v3/roles?name={name}").body["roles"]
+        matches = harness.admin("GET", f"/v3/roles?name={name}").body["roles"]
         ids[f"role-{name}"] = matches[0]["id"]
     inherited = f"users/{ids['user']}/roles/{ids['role-member']}/inherited_to_projects"
     for path in (
@@ -29,42 +32,42 @@ def scene(site: IdentityHarness) -> dict[str, str]:
         f"/v3/OS-INHERIT/domains/{ids['domain']}/{inherited}",
         f"/v3/system/users/{ids['user']}/roles/{ids['role-reader']}",
     ):
-        assert site.admin("PUT", path).status == 204, path
+        assert harness.admin("PUT", path).status == 204, path
     return ids
 
 
-def list_assignments(site: IdentityHarness, query: str) -> list[dict[str, Any]]:
+def list_assignments(harness: IdentityHarness, query: str) -> list[dict[str, Any]]:
     """Return the assignments that match a query, as listed for the admin."""
-    assignments: list[dict[str, Any]] = site.admin("GET", f"/v3/role_assignments?{query}").body[
+    assignments: list[dict[str, Any]] = harness.admin("GET", f"/v3/role_assignments?{query}").body[
         "role_assignments"
     ]
     return assignments
 
 
-def test_assignments_are_listed_as_granted(site: IdentityHarness, scene: dict[str, str]) -> None:
+def test_assignments_are_listed_as_granted(harness: IdentityHarness, scene: dict[str, str]) -> None:
     """They can be filtered by user, group, target, role and inheritance."""
-    of_user = list_assignments(site, f"user.id={scene['user']}")
+    of_user = list_assignments(harness, f"user.id={scene['user']}")
     assert len(of_user) == 3
-    assert len(list_assignments(site, f"user.id={scene['user']}&scope.system=all")) == 1
-    assert len(list_assignments(site, f"group.id={scene['group']}")) == 1
-    assert len(list_assignments(site, f"scope.project.id={scene['top']}")) == 1
+    assert len(list_assignments(harness, f"user.id={scene['user']}&scope.system=all")) == 1
+    assert len(list_assignments(harness, f"group.id={scene['group']}")) == 1
+    assert len(list_assignments(harness, f"scope.project.id={scene['top']}")) == 1
     inherited = list_assignments(
-        site, f"user.id={scene['user']}&scope.OS-INHERIT:inherited_to=projects"
+        harness, f"user.id={scene['user']}&scope.OS-INHERIT:inherited_to=projects"
     )
     assert [assignment["scope"]["domain"]["id"] for assignment in inherited] == [scene["domain"]]
     assert inherited[0]["links"]["assignment"].endswith(
         f"/v3/OS-INHERIT/domains/{scene['domain']}/users/{scene['user']}/roles"
         f"/{scene['role-member']}/inherited_to_projects"
     )
-    readers = list_assignments(site, f"role.id={scene['role-reader']}&user.id={scene['user']}")
+    readers = list_assignments(harness, f"role.id={scene['role-reader']}&user.id={scene['user']}")
     assert len(readers) == 2
 
 
 def test_effective_list_expands_groups_inheritance_and_implied_roles(
-    site: IdentityHarness, scene: dict[str, str]
+    harness: IdentityHarness, scene: dict[str, str]
 ) -> None:
     """Groups are replaced by their members, and inherited grants by their projects."""
-    low = list_assignments(site, f"scope.project.id={scene['low']}&effective")
+    low = list_assignments(harness, f"scope.project.id={scene['low']}&effective")
     pairs = {(assignment["user"]["id"], assignment["role"]["id"]) for assignment in low}
     assert pairs == {
         (scene["member"], scene["role-reader"]),
@@ -73,21 +76,21 @@ def test_effective_list_expands_groups_inheritance_and_implied_roles(
     }
     of_group = next(assignment for assignment in low if assignment["user"]["id"] == scene["member"])
     assert of_group["links"]["membership"].endswith(f"/users/{scene['member']}")
-    of_member = list_assignments(site, f"user.id={scene['member']}&effective=true")
+    of_member = list_assignments(harness, f"user.id={scene['member']}&effective=true")
     assert [assignment["scope"]["project"]["id"] for assignment in of_member] == [scene["low"]]
     all_user_ids = {
         assignment["user"]["id"]
-        for assignment in list_assignments(site, "effective")
+        for assignment in list_assignments(harness, "effective")
         if "user" in assignment
     }
     assert {scene["user"], scene["member"]} <= all_user_ids
 
 
-def test_subtree_is_listed_with_names(site: IdentityHarness, scene: dict[str, str]) -> None:
+def test_subtree_is_listed_with_names(harness: IdentityHarness, scene: dict[str, str]) -> None:
     """`include_subtree` requires a project, and `include_names` adds names and domains."""
-    assert site.admin("GET", "/v3/role_assignments?include_subtree=1").status == 400
+    assert harness.admin("GET", "/v3/role_assignments?include_subtree=1").status == 400
     tree = list_assignments(
-        site, f"scope.project.id={scene['top']}&include_subtree=1&include_names=1"
+        harness, f"scope.project.id={scene['top']}&include_subtree=1&include_names=1"
     )
     project_names = {assignment["scope"]["project"]["name"] for assignment in tree}
     assert project_names == {"top", "low"}
@@ -106,18 +109,20 @@ def test_subtree_is_listed_with_names(site: IdentityHarness, scene: dict[str, st
         "effective&scope.domain.id=a&scope.OS-INHERIT:inherited_to=projects",
     ],
 )
-def test_contradictory_filters_return_400(site: IdentityHarness, query: str) -> None:
+def test_contradictory_filters_return_400(harness: IdentityHarness, query: str) -> None:
     """An assignment has exactly one actor and one target."""
-    assert site.admin("GET", f"/v3/role_assignments?{query}").status == 400
+    assert harness.admin("GET", f"/v3/role_assignments?{query}").status == 400
 
 
-def test_domain_reader_sees_only_that_domain(site: IdentityHarness, scene: dict[str, str]) -> None:
+def test_domain_reader_sees_only_that_domain(
+    harness: IdentityHarness, scene: dict[str, str]
+) -> None:
     """A project member may not list assignments at all."""
-    reader = site.make("user", name="eyes", password="p" * 8, domain_id=scene["domain"])
+    reader = harness.create("user", name="eyes", password="p" * 8, domain_id=scene["domain"])
     grant = f"/v3/domains/{scene['domain']}/users/{reader['id']}/roles/{scene['role-reader']}"
-    assert site.admin("PUT", grant).status == 204
-    reply = site.login("eyes", "p" * 8, {"domain": {"id": scene["domain"]}}, scene["domain"])
+    assert harness.admin("PUT", grant).status == 204
+    reply = harness.login("eyes", "p" * 8, {"domain": {"id": scene["domain"]}}, scene["domain"])
     token = reply.headers["x-subject-token"]
-    assignments = site.call("GET", "/v3/role_assignments", token=token).body["role_assignments"]
+    assignments = harness.call("GET", "/v3/role_assignments", token=token).body["role_assignments"]
     assert len(assignments) == 4
-    assert site.demo("GET", "/v3/role_assignments").status == 403
+    assert harness.demo("GET", "/v3/role_assignments").status == 403

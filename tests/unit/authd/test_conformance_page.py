@@ -13,13 +13,13 @@ ROW = re.compile(r"^\| `(?P<method>[A-Z]+) (?P<path>[^`]+)` \| (?P<rule>[^|]+) \
 RULE_LABELS = {PUBLIC: "none (public)", OWN: "any valid token"}
 
 
-def test_page_lists_exactly_the_served_operations(site: IdentityHarness) -> None:
+def test_page_lists_exactly_the_served_operations(harness: IdentityHarness) -> None:
     """The page is compared with the routing table."""
     page = PAGE.read_text()
     listed = [(row["method"], row["path"], row["rule"]) for row in ROW.finditer(page)]
     served = [
         (route.method, route.path, RULE_LABELS.get(route.rule, f"`{route.rule}`"))
-        for route in site.app.table.routes
+        for route in harness.app.table.routes
     ]
     assert sorted(listed) == sorted(served)
     assert f"{len(served)} operations" in page

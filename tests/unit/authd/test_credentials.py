@@ -11,83 +11,83 @@ from authd.credential import credentials
 from tests.support.identity_harness import IdentityHarness
 
 
-def demo_ids(site: IdentityHarness) -> tuple[str, str]:
+def demo_ids(harness: IdentityHarness) -> tuple[str, str]:
     """Return the demo user's user ID and project ID."""
-    token = site.demo("GET", "/v3/auth/tokens", headers=subject_header(site)).body["token"]
+    token = harness.demo("GET", "/v3/auth/tokens", headers=subject_header(harness)).body["token"]
     return token["user"]["id"], token["project"]["id"]
 
 
-def subject_header(site: IdentityHarness) -> dict[str, str]:
+def subject_header(harness: IdentityHarness) -> dict[str, str]:
     """Return a header that makes the demo user's token the subject token."""
-    return {"x-subject-token": site.token("demo")}
+    return {"x-subject-token": harness.token("demo")}
 
 
-def create_ec2_credential(site: IdentityHarness) -> dict[str, Any]:
+def create_ec2_credential(harness: IdentityHarness) -> dict[str, Any]:
     """Create an EC2 credential for the demo user."""
-    user_id, project_id = demo_ids(site)
+    user_id, project_id = demo_ids(harness)
     path = f"/v3/users/{user_id}/credentials/OS-EC2"
-    reply = site.demo("POST", path, {"tenant_id": project_id})
+    reply = harness.demo("POST", path, {"tenant_id": project_id})
     assert reply.status == 201, reply
     credential: dict[str, Any] = reply.body["credential"]
     return credential
 
 
-def test_user_manages_their_own_credential(site: IdentityHarness) -> None:
+def test_user_manages_their_own_credential(harness: IdentityHarness) -> None:
     """The owner can create, list, update and delete it, but not transfer it."""
-    user_id, _ = demo_ids(site)
+    user_id, _ = demo_ids(harness)
     body = {"credential": {"type": "cert", "blob": "hidden words", "user_id": user_id}}
-    created = site.demo("POST", "/v3/credentials", body).body["credential"]
+    created = harness.demo("POST", "/v3/credentials", body).body["credential"]
     path = f"/v3/credentials/{created['id']}"
     assert created["blob"] == "hidden words"
-    assert site.demo("PATCH", path, {"credential": {"blob": "others"}}).status == 200
-    listed = site.demo("GET", f"/v3/credentials?user_id={user_id}&type=cert").body["credentials"]
+    assert harness.demo("PATCH", path, {"credential": {"blob": "others"}}).status == 200
+    listed = harness.demo("GET", f"/v3/credentials?user_id={user_id}&type=cert").body["credentials"]
     assert [credential["blob"] for credential in listed] == ["others"]
-    other_user = site.make("user", name="stranger", password="p" * 8)
+    other_user = harness.create("user", name="stranger", password="p" * 8)
     transfer = {"credential": {"user_id": other_user["id"]}}
-    assert site.demo("PATCH", path, transfer).status == 403
-    assert site.demo("DELETE", path).status == 204
-    assert site.admin("GET", path).status == 404
-    assert site.demo("GET", path).status == 403
+    assert harness.demo("PATCH", path, transfer).status == 403
+    assert harness.demo("DELETE", path).status == 204
+    assert harness.admin("GET", path).status == 404
+    assert harness.demo("GET", path).status == 403
 
 
-def test_blobs_are_not_stored_in_plaintext(site: IdentityHarness) -> None:
-    created = create_ec2_credential(site)
+def test_blobs_are_not_stored_in_plaintext(harness: IdentityHarness) -> None:
+    created = create_ec2_credential(harness)
 
     async def read() -> bytes:
-        async with site.database.read() as db:
+        async with harness.database.read() as db:
             statement = sa.select(credentials.TABLE.c.encrypted_blob).where(
                 credentials.TABLE.c.id == credentials.ec2_id(created["access"])
             )
             return bytes((await db.execute(statement)).scalar_one())
 
-    assert created["secret"].encode() not in site.run(read())
+    assert created["secret"].encode() not in harness.run(read())
 
 
-def test_ec2_credential_is_looked_up_by_access_key(site: IdentityHarness) -> None:
+def test_ec2_credential_is_looked_up_by_access_key(harness: IdentityHarness) -> None:
     """Signature verification uses this lookup, and both API views show the same secret."""
-    created = create_ec2_credential(site)
+    created = create_ec2_credential(harness)
 
     async def look_up(access: str) -> Any:
-        async with site.database.read() as db:
-            return await credentials.get_ec2(db, site.authority.vault, access)
+        async with harness.database.read() as db:
+            return await credentials.get_ec2(db, harness.authority.vault, access)
 
-    stored = site.run(look_up(created["access"]))
+    stored = harness.run(look_up(created["access"]))
     assert stored["secret"] == created["secret"]
     assert stored["project_id"] == created["tenant_id"]
-    assert site.run(look_up("none")) is None
+    assert harness.run(look_up("none")) is None
     path = f"/v3/users/{created['user_id']}/credentials/OS-EC2/{created['access']}"
-    assert site.demo("GET", path).body["credential"]["secret"] == created["secret"]
-    general = site.demo("GET", f"/v3/credentials/{credentials.ec2_id(created['access'])}").body
+    assert harness.demo("GET", path).body["credential"]["secret"] == created["secret"]
+    general = harness.demo("GET", f"/v3/credentials/{credentials.ec2_id(created['access'])}").body
     assert json.loads(general["credential"]["blob"])["secret"] == created["secret"]
-    assert site.demo("DELETE", path).status == 204
-    assert site.run(look_up(created["access"])) is None
+    assert harness.demo("DELETE", path).status == 204
+    assert harness.run(look_up(created["access"])) is None
 
 
 def test_ec2_blob_without_a_key_or_with_a_new_binding_is_rejected(
-    site: IdentityHarness,
+    harness: IdentityHarness,
 ) -> None:
     """The blob must be an object with an access key, and its type and trust cannot change."""
-    user_id, project_id = demo_ids(site)
+    user_id, project_id = demo_ids(harness)
     fields = {"type": "ec2", "user_id": user_id, "project_id": project_id}
     for blob in (
         "",
@@ -97,46 +97,46 @@ def test_ec2_blob_without_a_key_or_with_a_new_binding_is_rejected(
         '{"access": 7}',
         '{"access":"a","trust_id":"t"}',
     ):
-        reply = site.demo("POST", "/v3/credentials", {"credential": {**fields, "blob": blob}})
+        reply = harness.demo("POST", "/v3/credentials", {"credential": {**fields, "blob": blob}})
         assert reply.status == 400, blob
     good = {"credential": {**fields, "blob": '{"access": "a1", "secret": "s"}'}}
-    created = site.demo("POST", "/v3/credentials", good).body["credential"]
+    created = harness.demo("POST", "/v3/credentials", good).body["credential"]
     assert created["id"] == credentials.ec2_id("a1")
-    assert site.demo("POST", "/v3/credentials", good).status == 409
+    assert harness.demo("POST", "/v3/credentials", good).status == 409
     path = f"/v3/credentials/{created['id']}"
     bound = {"credential": {"blob": '{"access": "a1", "trust_id": "t"}'}}
-    assert site.demo("PATCH", path, bound).status == 400
-    assert site.demo("PATCH", path, {"credential": {"type": "cert"}}).status == 400
+    assert harness.demo("PATCH", path, bound).status == 400
+    assert harness.demo("PATCH", path, {"credential": {"type": "cert"}}).status == 400
 
 
-def test_ec2_credential_keys_can_be_replaced(site: IdentityHarness) -> None:
+def test_ec2_credential_keys_can_be_replaced(harness: IdentityHarness) -> None:
     """The new keys replace the old ones, unless another credential has that access key."""
-    first, second = create_ec2_credential(site), create_ec2_credential(site)
+    first, second = create_ec2_credential(harness), create_ec2_credential(harness)
     path = f"/v3/credentials/{credentials.ec2_id(first['access'])}"
 
     def keys(access: str) -> dict[str, Any]:
         return {"credential": {"blob": json.dumps({"access": access, "secret": "new"})}}
 
-    assert site.demo("PATCH", path, keys(second["access"])).status == 409
+    assert harness.demo("PATCH", path, keys(second["access"])).status == 409
     fresh_key = f"{first['access']}-new"
-    assert site.demo("PATCH", path, keys(fresh_key)).status == 200
+    assert harness.demo("PATCH", path, keys(fresh_key)).status == 200
     ec2_path = f"/v3/users/{first['user_id']}/credentials/OS-EC2"
-    assert site.demo("GET", f"{ec2_path}/{fresh_key}").body["credential"]["secret"] == "new"
-    assert site.demo("GET", f"{ec2_path}/{first['access']}").status == 404
+    assert harness.demo("GET", f"{ec2_path}/{fresh_key}").body["credential"]["secret"] == "new"
+    assert harness.demo("GET", f"{ec2_path}/{first['access']}").status == 404
 
 
-def test_other_users_ec2_credentials_are_not_readable(site: IdentityHarness) -> None:
+def test_other_users_ec2_credentials_are_not_readable(harness: IdentityHarness) -> None:
     """Authorization depends on the owner, not on the user in the path; admins have access."""
-    created = create_ec2_credential(site)
-    site.make("user", name="thief", password="thief-pass")
-    admin = site.make("user", name="owner", password="p" * 8)
+    created = create_ec2_credential(harness)
+    harness.create("user", name="thief", password="thief-pass")
+    admin = harness.create("user", name="owner", password="p" * 8)
     access = created["access"]
     other = f"/v3/users/{admin['id']}/credentials/OS-EC2"
-    assert site.demo("GET", other).status == 403
-    assert site.demo("POST", other, {"tenant_id": created["tenant_id"]}).status == 403
-    assert site.admin("GET", f"{other}/{access}").status == 200
-    thief = site.login("thief", "thief-pass")
+    assert harness.demo("GET", other).status == 403
+    assert harness.demo("POST", other, {"tenant_id": created["tenant_id"]}).status == 403
+    assert harness.admin("GET", f"{other}/{access}").status == 200
+    thief = harness.login("thief", "thief-pass")
     thief_path = f"/v3/users/{thief.body['token']['user']['id']}/credentials/OS-EC2"
     token = thief.headers["x-subject-token"]
-    assert site.call("GET", f"{thief_path}/{access}", token=token).status == 403
-    assert site.call("DELETE", f"{thief_path}/{access}", token=token).status == 403
+    assert harness.call("GET", f"{thief_path}/{access}", token=token).status == 403
+    assert harness.call("DELETE", f"{thief_path}/{access}", token=token).status == 403

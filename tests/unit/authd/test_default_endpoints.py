@@ -36,11 +36,11 @@ def second(tmp_path: Path) -> Iterator[IdentityHarness]:
     harness.close()
 
 
-def urls_at(site: IdentityHarness, host: str) -> set[str]:
+def urls_at(harness: IdentityHarness, host: str) -> set[str]:
     """Return the catalog URLs in a token validation that carries this Host header."""
-    token = site.token("admin")
+    token = harness.token("admin")
     headers = {"Host": host, "X-Subject-Token": token}
-    body = site.call("GET", "/v3/auth/tokens", token=token, headers=headers).body
+    body = harness.call("GET", "/v3/auth/tokens", token=token, headers=headers).body
     return {
         endpoint["url"] for entry in body["token"]["catalog"] for endpoint in entry["endpoints"]
     }

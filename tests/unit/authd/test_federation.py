@@ -15,61 +15,65 @@ BASE = "/v3/OS-FEDERATION"
 RULES = [{"local": [{"user": {"name": "{0}"}}], "remote": [{"type": "sub"}]}]
 
 
-def put(site: IdentityHarness, path: str, kind: str, **attributes: Any) -> Any:
-    reply = site.admin("PUT", f"{BASE}/{path}", {kind: attributes})
+def put(harness: IdentityHarness, path: str, kind: str, **attributes: Any) -> Any:
+    reply = harness.admin("PUT", f"{BASE}/{path}", {kind: attributes})
     assert reply.status == 201, reply
     return reply.body[kind]
 
 
-def test_identity_provider_gets_its_own_domain(site: IdentityHarness) -> None:
+def test_identity_provider_gets_its_own_domain(harness: IdentityHarness) -> None:
     """A domain is created unless one is given, and remote IDs are unique across providers."""
-    provider = put(site, "identity_providers/one", "identity_provider", id="one", remote_ids=["a"])
-    assert site.admin("GET", f"/v3/domains/{provider['domain_id']}").status == 200
+    provider = put(
+        harness, "identity_providers/one", "identity_provider", id="one", remote_ids=["a"]
+    )
+    assert harness.admin("GET", f"/v3/domains/{provider['domain_id']}").status == 200
     assert provider["enabled"] is False
     duplicate = {"identity_provider": {"remote_ids": ["a"]}}
-    assert site.admin("PUT", f"{BASE}/identity_providers/two", duplicate).status == 409
-    assert site.admin("PUT", f"{BASE}/identity_providers/one", duplicate).status == 409
+    assert harness.admin("PUT", f"{BASE}/identity_providers/two", duplicate).status == 409
+    assert harness.admin("PUT", f"{BASE}/identity_providers/one", duplicate).status == 409
     path = f"{BASE}/identity_providers/one"
-    changed = site.admin("PATCH", path, {"identity_provider": {"enabled": True}}).body
+    changed = harness.admin("PATCH", path, {"identity_provider": {"enabled": True}}).body
     assert changed["identity_provider"]["enabled"] is True
-    assert site.admin("PATCH", path, {"identity_provider": {"domain_id": "default"}}).status == 400
-    listed = site.admin("GET", f"{BASE}/identity_providers?id=one").body["identity_providers"]
+    assert (
+        harness.admin("PATCH", path, {"identity_provider": {"domain_id": "default"}}).status == 400
+    )
+    listed = harness.admin("GET", f"{BASE}/identity_providers?id=one").body["identity_providers"]
     assert [row["id"] for row in listed] == ["one"]
-    assert site.admin("DELETE", path).status == 204
-    assert site.admin("GET", path).status == 404
+    assert harness.admin("DELETE", path).status == 204
+    assert harness.admin("GET", path).status == 404
 
 
-def test_mappings_and_protocols(site: IdentityHarness) -> None:
+def test_mappings_and_protocols(harness: IdentityHarness) -> None:
     """They can be created, shown, updated and deleted."""
-    put(site, "identity_providers/idp", "identity_provider")
-    put(site, "mappings/m", "mapping", rules=RULES, schema_version=None)
-    protocol = put(site, "identity_providers/idp/protocols/openid", "protocol", mapping_id="m")
+    put(harness, "identity_providers/idp", "identity_provider")
+    put(harness, "mappings/m", "mapping", rules=RULES, schema_version=None)
+    protocol = put(harness, "identity_providers/idp/protocols/openid", "protocol", mapping_id="m")
     assert protocol["mapping_id"] == "m"
     path = f"{BASE}/identity_providers/idp/protocols/openid"
-    assert site.admin("PATCH", path, {"protocol": {"mapping_id": "n"}}).status == 400
-    put(site, "mappings/n", "mapping", rules=RULES)
-    assert site.admin("PATCH", path, {"protocol": {"mapping_id": "n"}}).status == 200
-    assert site.admin("GET", path).body["protocol"]["mapping_id"] == "n"
+    assert harness.admin("PATCH", path, {"protocol": {"mapping_id": "n"}}).status == 400
+    put(harness, "mappings/n", "mapping", rules=RULES)
+    assert harness.admin("PATCH", path, {"protocol": {"mapping_id": "n"}}).status == 200
+    assert harness.admin("GET", path).body["protocol"]["mapping_id"] == "n"
     rules = [{"local": [{"user": {"name": "x"}}], "remote": [{"type": "sub"}]}]
-    assert site.admin("PATCH", f"{BASE}/mappings/m", {"mapping": {"rules": rules}}).status == 200
-    assert site.admin("GET", f"{BASE}/mappings/m").body["mapping"]["rules"] == rules
-    assert site.admin("DELETE", path).status == 204
-    assert site.admin("DELETE", f"{BASE}/mappings/m").status == 204
-    assert site.admin("GET", f"{BASE}/mappings/m").status == 404
+    assert harness.admin("PATCH", f"{BASE}/mappings/m", {"mapping": {"rules": rules}}).status == 200
+    assert harness.admin("GET", f"{BASE}/mappings/m").body["mapping"]["rules"] == rules
+    assert harness.admin("DELETE", path).status == 204
+    assert harness.admin("DELETE", f"{BASE}/mappings/m").status == 204
+    assert harness.admin("GET", f"{BASE}/mappings/m").status == 404
 
 
-def test_service_providers(site: IdentityHarness) -> None:
+def test_service_providers(harness: IdentityHarness) -> None:
     """They can be created, listed, updated and deleted."""
     urls = {"auth_url": "https://a/v3", "sp_url": "https://a/sp"}
-    provider = put(site, "service_providers/sp", "service_provider", **urls)
+    provider = put(harness, "service_providers/sp", "service_provider", **urls)
     assert provider["relay_state_prefix"] == "ss:mem:"
     path = f"{BASE}/service_providers/sp"
-    assert site.admin("PATCH", path, {"service_provider": {"enabled": True}}).status == 200
-    listed = site.admin("GET", f"{BASE}/service_providers?enabled=1").body["service_providers"]
+    assert harness.admin("PATCH", path, {"service_provider": {"enabled": True}}).status == 200
+    listed = harness.admin("GET", f"{BASE}/service_providers?enabled=1").body["service_providers"]
     assert [row["id"] for row in listed] == ["sp"]
-    token = site.login("admin", ADMIN_PASSWORD).body["token"]
+    token = harness.login("admin", ADMIN_PASSWORD).body["token"]
     assert token["service_providers"] == [{"id": "sp", **urls}]
-    assert site.admin("DELETE", path).status == 204
+    assert harness.admin("DELETE", path).status == 204
 
 
 @pytest.mark.parametrize(
@@ -85,53 +89,53 @@ def test_service_providers(site: IdentityHarness) -> None:
         [{"local": [{"unknown": 1}], "remote": [{"type": "s"}]}],
     ],
 )
-def test_invalid_mapping_rules_are_rejected(site: IdentityHarness, rules: Any) -> None:
+def test_invalid_mapping_rules_are_rejected(harness: IdentityHarness, rules: Any) -> None:
     """Rules are validated when they are saved, not at login."""
-    assert site.admin("PUT", f"{BASE}/mappings/bad", {"mapping": {"rules": rules}}).status == 400
+    assert harness.admin("PUT", f"{BASE}/mappings/bad", {"mapping": {"rules": rules}}).status == 400
 
 
-def test_login_without_settings_or_token_is_rejected(site: IdentityHarness) -> None:
+def test_login_without_settings_or_token_is_rejected(harness: IdentityHarness) -> None:
     """A provider that is not in federation.yaml is never contacted."""
     path = f"{BASE}/identity_providers/ghost/protocols/openid/auth"
-    assert site.call("POST", path).status == 401
+    assert harness.call("POST", path).status == 401
     headers = {"Authorization": "Bearer a.b.c"}
-    assert site.call("POST", path, headers=headers).status == 401
-    assert site.demo("GET", f"{BASE}/projects").body["projects"][0]["name"] == "demo"
+    assert harness.call("POST", path, headers=headers).status == 401
+    assert harness.demo("GET", f"{BASE}/projects").body["projects"][0]["name"] == "demo"
 
 
 def test_unreachable_provider_is_explained_in_the_log(
-    site: IdentityHarness, caplog: pytest.LogCaptureFixture
+    harness: IdentityHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The client gets only a 503, without the underlying error."""
-    put(site, "identity_providers/deaf", "identity_provider", enabled=True)
-    put(site, "mappings/deaf", "mapping", rules=RULES)
-    put(site, "identity_providers/deaf/protocols/openid", "protocol", mapping_id="deaf")
+    put(harness, "identity_providers/deaf", "identity_provider", enabled=True)
+    put(harness, "mappings/deaf", "mapping", rules=RULES)
+    put(harness, "identity_providers/deaf/protocols/openid", "protocol", mapping_id="deaf")
     path = f"{BASE}/identity_providers/deaf/protocols/openid/auth"
     with socket.socket() as unlistening_socket:
         unlistening_socket.bind(("127.0.0.1", 0))
         issuer = f"https://127.0.0.1:{unlistening_socket.getsockname()[1]}"
         settings = f"providers: {{deaf: {{issuer: '{issuer}', client_id: ours}}}}"
-        (site.directory / "federation.yaml").write_text(settings)
-        reply = site.call("POST", path, headers={"Authorization": "Bearer a.b.c"})
+        (harness.directory / "federation.yaml").write_text(settings)
+        reply = harness.call("POST", path, headers={"Authorization": "Bearer a.b.c"})
     assert reply.status == 503
     assert b"refused" not in reply.raw
     assert issuer in caplog.text
     assert "Connection refused" in caplog.text
 
 
-def test_oauth_clients_are_application_credentials(site: IdentityHarness) -> None:
+def test_oauth_clients_are_application_credentials(harness: IdentityHarness) -> None:
     """As in RFC 6749, the token type is Bearer and errors use OAuth's format."""
-    validated = site.admin(
-        "GET", "/v3/auth/tokens", headers={"X-Subject-Token": site.token("demo")}
+    validated = harness.admin(
+        "GET", "/v3/auth/tokens", headers={"X-Subject-Token": harness.token("demo")}
     )
     user_id = validated.body["token"]["user"]["id"]
     body = {"application_credential": {"name": "client", "secret": "s3cret"}}
     path = f"/v3/users/{user_id}/application_credentials"
-    credential = site.demo("POST", path, body).body["application_credential"]
+    credential = harness.demo("POST", path, body).body["application_credential"]
     form = {"Content-Type": "application/x-www-form-urlencoded"}
 
     def request_token(raw: str, **headers: str) -> Any:
-        return site.call(
+        return harness.call(
             "POST", "/v3/OS-OAUTH2/token", raw=raw.encode(), headers={**form, **headers}
         )
 
@@ -141,7 +145,7 @@ def test_oauth_clients_are_application_credentials(site: IdentityHarness) -> Non
     assert reply.body["token_type"] == "Bearer"
     assert 3590 <= reply.body["expires_in"] <= 3600
     bearer = {"Authorization": f"Bearer {reply.body['access_token']}"}
-    assert site.call("GET", "/v3/auth/catalog", headers=bearer).status == 200
+    assert harness.call("GET", "/v3/auth/catalog", headers=bearer).status == 200
     for raw, error, status in (
         (fields.replace("s3cret", "wrong"), "invalid_client", 401),
         (fields.replace("client_credentials", "password"), "unsupported_grant_type", 400),
@@ -152,69 +156,69 @@ def test_oauth_clients_are_application_credentials(site: IdentityHarness) -> Non
         assert (rejected.status, rejected.body["error"]) == (status, error)
 
 
-def test_update_with_only_an_id_changes_nothing(site: IdentityHarness) -> None:
+def test_update_with_only_an_id_changes_nothing(harness: IdentityHarness) -> None:
     urls = {"auth_url": "https://a/v3", "sp_url": "https://a/sp"}
-    put(site, "mappings/same", "mapping", rules=RULES)
+    put(harness, "mappings/same", "mapping", rules=RULES)
     resources: list[tuple[str, str, dict[str, str]]] = [
         ("identity_providers/same", "identity_provider", {}),
         ("identity_providers/same/protocols/same", "protocol", {"mapping_id": "same"}),
         ("service_providers/same", "service_provider", urls),
     ]
     for path, kind, attributes in resources:
-        created = put(site, path, kind, **attributes)
-        reply = site.admin("PATCH", f"{BASE}/{path}", {kind: {"id": "same"}})
+        created = put(harness, path, kind, **attributes)
+        reply = harness.admin("PATCH", f"{BASE}/{path}", {kind: {"id": "same"}})
         assert (reply.status, reply.body) == (200, {kind: created})
 
 
-def test_federated_login_is_rejected_in_a_disabled_domain(site: IdentityHarness) -> None:
+def test_federated_login_is_rejected_in_a_disabled_domain(harness: IdentityHarness) -> None:
     """This applies to existing and new users, and no shadow user is created."""
-    provider = put(site, "identity_providers/closed", "identity_provider", enabled=True)
-    put(site, "mappings/closed", "mapping", rules=RULES)
-    put(site, "identity_providers/closed/protocols/openid", "protocol", mapping_id="closed")
+    provider = put(harness, "identity_providers/closed", "identity_provider", enabled=True)
+    put(harness, "mappings/closed", "mapping", rules=RULES)
+    put(harness, "identity_providers/closed/protocols/openid", "protocol", mapping_id="closed")
     domain_id = provider["domain_id"]
-    site.run(authenticate(site.authority, "closed", "openid", {"sub": "existing"}))
-    site.admin("PATCH", f"/v3/domains/{domain_id}", {"domain": {"enabled": False}})
+    harness.run(authenticate(harness.authority, "closed", "openid", {"sub": "existing"}))
+    harness.admin("PATCH", f"/v3/domains/{domain_id}", {"domain": {"enabled": False}})
     for subject in ("existing", "new"):
         with pytest.raises(Fault) as raised:
-            site.run(authenticate(site.authority, "closed", "openid", {"sub": subject}))
+            harness.run(authenticate(harness.authority, "closed", "openid", {"sub": subject}))
         assert raised.value.status == 401
-    listed = site.admin("GET", f"/v3/users?domain_id={domain_id}").body["users"]
+    listed = harness.admin("GET", f"/v3/users?domain_id={domain_id}").body["users"]
     assert [user["name"] for user in listed] == ["existing"]
 
 
 @pytest.mark.parametrize("mapped", ["user", "group"])
 @pytest.mark.parametrize(("key", "value"), [("name", "Default"), ("id", "default")])
 def test_mapped_domain_with_several_values_returns_401(
-    site: IdentityHarness, mapped: str, key: str, value: str
+    harness: IdentityHarness, mapped: str, key: str, value: str
 ) -> None:
     """The same mapping is usable if the claim has one value."""
     name = f"several-{mapped}-{key}"
     user = {"name": "demo", "type": "local", "domain": {"id": "default"}}
     local: dict[str, dict[str, object]] = {"user": user, "group": {"name": "staff"}}
     local[mapped]["domain"] = {key: "{0}"}
-    put(site, f"identity_providers/{name}", "identity_provider", enabled=True)
+    put(harness, f"identity_providers/{name}", "identity_provider", enabled=True)
     rules = [{"local": [local], "remote": [{"type": "org"}]}]
-    put(site, f"mappings/{name}", "mapping", rules=rules)
-    put(site, f"identity_providers/{name}/protocols/openid", "protocol", mapping_id=name)
-    result = site.run(authenticate(site.authority, name, "openid", {"org": [value]}))
+    put(harness, f"mappings/{name}", "mapping", rules=rules)
+    put(harness, f"identity_providers/{name}/protocols/openid", "protocol", mapping_id=name)
+    result = harness.run(authenticate(harness.authority, name, "openid", {"org": [value]}))
     assert result.user["name"] == "demo"
     with pytest.raises(Fault, match="several values") as raised:
-        site.run(authenticate(site.authority, name, "openid", {"org": [value, "other"]}))
+        harness.run(authenticate(harness.authority, name, "openid", {"org": [value, "other"]}))
     assert raised.value.status == 401
 
 
 def test_identity_provider_is_not_deleted_if_revocation_fails(
-    site: IdentityHarness, monkeypatch: pytest.MonkeyPatch
+    harness: IdentityHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise its tokens would stay valid, and a retry would return 404."""
 
     async def fail(*_: object) -> None:
         raise Fault(503, "The database is unavailable.")
 
-    put(site, "identity_providers/atomic", "identity_provider")
+    put(harness, "identity_providers/atomic", "identity_provider")
     path = f"{BASE}/identity_providers/atomic"
     with monkeypatch.context() as patch:
         patch.setattr("authd.revocations.add", fail)
-        assert site.admin("DELETE", path).status == 503
-    assert site.admin("DELETE", path).status == 204
-    assert site.admin("DELETE", path).status == 404
+        assert harness.admin("DELETE", path).status == 503
+    assert harness.admin("DELETE", path).status == 204
+    assert harness.admin("DELETE", path).status == 404

@@ -22,33 +22,36 @@ from tests.unit.authd.feed_harness import PUSH_TIMEOUT_S, FeedHarness, connected
 ROOT_ACCESS_KEY = "ROOT" * 5
 
 
-def get_user_id(site: IdentityHarness, token: str) -> str:
-    validated = site.admin("GET", "/v3/auth/tokens", headers={"X-Subject-Token": token})
+def get_user_id(harness: IdentityHarness, token: str) -> str:
+    validated = harness.admin("GET", "/v3/auth/tokens", headers={"X-Subject-Token": token})
     return str(validated.body["token"]["user"]["id"])
 
 
-def test_revocation_is_pushed_to_followers(fresh: IdentityHarness) -> None:
+def test_revocation_is_pushed_to_followers(private_harness: IdentityHarness) -> None:
     """It arrives within a second of its commit, and earlier ones are loaded at startup."""
-    token, user_id = fresh.token("demo"), get_user_id(fresh, fresh.token("demo"))
+    token, user_id = (
+        private_harness.token("demo"),
+        get_user_id(private_harness, private_harness.token("demo")),
+    )
 
     async def play() -> None:
-        async with connected_feed(fresh) as feed:
+        async with connected_feed(private_harness) as feed:
             assert feed.link.verify(token).user_name == "demo"
             await feed.revoke(USER, user_id)
             await feed.until_refused(token)
-        async with connected_feed(fresh) as feed:
+        async with connected_feed(private_harness) as feed:
             with pytest.raises(Refused):
                 feed.link.verify(token)
 
-    fresh.run(play())
+    private_harness.run(play())
 
 
-def test_no_token_is_accepted_before_the_first_contact(fresh: IdentityHarness) -> None:
+def test_no_token_is_accepted_before_the_first_contact(private_harness: IdentityHarness) -> None:
     """The token might have been revoked, so verification raises Unavailable."""
-    token = fresh.token("demo")
+    token = private_harness.token("demo")
 
     async def play() -> None:
-        feed = FeedHarness(fresh)
+        feed = FeedHarness(private_harness)
         feed.link.start()
         assert not await feed.link.wait_synced(0.05)
         with pytest.raises(Unavailable):
@@ -59,18 +62,23 @@ def test_no_token_is_accepted_before_the_first_contact(fresh: IdentityHarness) -
         feed.link.close()
         feed.die()
 
-    fresh.run(play())
+    private_harness.run(play())
 
 
-def test_tokens_and_cached_keys_work_while_identity_is_down(fresh: IdentityHarness) -> None:
+def test_tokens_and_cached_keys_work_while_identity_is_down(
+    private_harness: IdentityHarness,
+) -> None:
     """Revocations from the outage are applied after reconnecting."""
-    token, user_id = fresh.token("demo"), get_user_id(fresh, fresh.token("demo"))
+    token, user_id = (
+        private_harness.token("demo"),
+        get_user_id(private_harness, private_harness.token("demo")),
+    )
 
     async def play() -> None:
-        async with connected_feed(fresh) as feed:
+        async with connected_feed(private_harness) as feed:
             assert await feed.link.access_key(ROOT_ACCESS_KEY) is not None
             feed.die()
-            fresh.env.advance(400)  # The cached key is now due for a refresh.
+            private_harness.env.advance(400)  # The cached key is now due for a refresh.
             assert feed.link.verify(token).user_name == "demo"
             cached = await asyncio.wait_for(feed.link.access_key(ROOT_ACCESS_KEY), 4)
             assert cached is not None
@@ -81,14 +89,14 @@ def test_tokens_and_cached_keys_work_while_identity_is_down(fresh: IdentityHarne
             await feed.serve()
             await feed.until_refused(token)
 
-    fresh.run(play())
+    private_harness.run(play())
 
 
-def test_access_keys_and_logins_are_looked_up(fresh: IdentityHarness) -> None:
+def test_access_keys_and_logins_are_looked_up(private_harness: IdentityHarness) -> None:
     """Keys carry current roles, bad credentials return None, and revoked keys are refetched."""
 
     async def play() -> None:
-        async with connected_feed(fresh) as feed:
+        async with connected_feed(private_harness) as feed:
             key = await feed.link.access_key(ROOT_ACCESS_KEY)
             assert key is not None
             assert "admin" in key.identity.roles
@@ -113,36 +121,38 @@ def test_access_keys_and_logins_are_looked_up(fresh: IdentityHarness) -> None:
             ):
                 assert await feed.link.login(user, password) is None, user
 
-    fresh.run(play())
+    private_harness.run(play())
 
 
-def test_project_domain_and_account_number_are_looked_up(fresh: IdentityHarness) -> None:
+def test_project_domain_and_account_number_are_looked_up(private_harness: IdentityHarness) -> None:
     """ACLs and policies need them; an unknown project, which may yet be created, has none."""
-    domain = fresh.make("domain", name="lab")["id"]
-    project = fresh.make("project", name="work", domain_id=domain)["id"]
+    domain = private_harness.create("domain", name="lab")["id"]
+    project = private_harness.create("project", name="work", domain_id=domain)["id"]
 
     async def play() -> None:
-        async with connected_feed(fresh) as feed:
+        async with connected_feed(private_harness) as feed:
             assert await feed.link.domain_of("none") == ""
             assert await feed.link.domain_of(ADMIN_PROJECT) == "default"
             assert await feed.link.domain_of(domain) == domain
             assert await feed.link.domain_of(project) == domain
             number = await feed.link.account_number(project)
-            async with fresh.database.read() as db:
+            async with private_harness.database.read() as db:
                 assert await numbers.get_project_id(db, number) == project
             assert await feed.link.account_number("none") == ""
 
-    fresh.run(play())
+    private_harness.run(play())
 
 
-def test_policy_principals_are_resolved_to_ids(fresh: IdentityHarness) -> None:
+def test_policy_principals_are_resolved_to_ids(private_harness: IdentityHarness) -> None:
     """This covers projects, users by name or ID, and IAM roles."""
-    user_id = get_user_id(fresh, fresh.token("demo"))
+    user_id = get_user_id(private_harness, private_harness.token("demo"))
     role = {"kind": "role", "name": "backup", "path": "/nightly/", "tags": {}}
 
     async def play() -> None:
-        async with fresh.database.write() as db:
-            await members.create(db, fresh.authority, {**role, "project_id": ADMIN_PROJECT})
+        async with private_harness.database.write() as db:
+            await members.create(
+                db, private_harness.authority, {**role, "project_id": ADMIN_PROJECT}
+            )
             role_id = (await members.get(db, ADMIN_PROJECT, "role", "backup"))["id"]
         expected_ids = {
             ("", ""): ADMIN_PROJECT,
@@ -158,46 +168,52 @@ def test_policy_principals_are_resolved_to_ids(fresh: IdentityHarness) -> None:
             ),
             PrincipalName("none", "sam"),
         ]
-        async with connected_feed(fresh) as feed:
+        async with connected_feed(private_harness) as feed:
             resolved = await feed.link.ids_of(tuple(principals))
         assert resolved == {
             "/".join(kind_and_name): (expected,) for kind_and_name, expected in expected_ids.items()
         }
 
-    fresh.run(play())
+    private_harness.run(play())
 
 
-def test_link_requires_the_installation_key(fresh: IdentityHarness, tmp_path: Path) -> None:
+def test_link_requires_the_installation_key(
+    private_harness: IdentityHarness, tmp_path: Path
+) -> None:
     del tmp_path
 
     async def play() -> None:
-        async with connected_feed(fresh) as feed:
-            keyring = Keyring(fresh.directory / "keys")
+        async with connected_feed(private_harness) as feed:
+            keyring = Keyring(private_harness.directory / "keys")
             keyring.load()
-            untrusted = IdentityLink(fresh.env, feed.address, b"x" * 32, keyring)
+            untrusted = IdentityLink(private_harness.env, feed.address, b"x" * 32, keyring)
             untrusted.start()
             assert not await untrusted.wait_synced(0.3)
             untrusted.close()
 
-    fresh.run(play())
+    private_harness.run(play())
 
 
 def test_preloaded_key_outlasts_the_database_until_it_is_revoked(
-    fresh: IdentityHarness, monkeypatch: pytest.MonkeyPatch
+    private_harness: IdentityHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def play() -> None:
-        reserve = KeyReserve(fresh.authority)
+        reserve = KeyReserve(private_harness.authority)
         await reserve.preload(mock.AsyncMock())
         with monkeypatch.context() as patch:
-            patch.setattr(fresh.database, "read", mock.Mock(side_effect=database_unavailable()))
+            patch.setattr(
+                private_harness.database, "read", mock.Mock(side_effect=database_unavailable())
+            )
             key = await reserve.lookup(ROOT_ACCESS_KEY, "")
             assert key is not None
             assert key.secret == "root-secret"
             with pytest.raises(Unavailable):
                 await reserve.lookup("unknown", "")
-        await FeedHarness(fresh).revoke(CREDENTIAL, ROOT_ACCESS_KEY)
-        monkeypatch.setattr(fresh.database, "read", mock.Mock(side_effect=database_unavailable()))
+        await FeedHarness(private_harness).revoke(CREDENTIAL, ROOT_ACCESS_KEY)
+        monkeypatch.setattr(
+            private_harness.database, "read", mock.Mock(side_effect=database_unavailable())
+        )
         with pytest.raises(Unavailable):
             await reserve.lookup(ROOT_ACCESS_KEY, "")
 
-    fresh.run(play())
+    private_harness.run(play())

@@ -28,11 +28,11 @@ class Login(NamedTuple):
 class Member:
     """A new user with the member role on a new project."""
 
-    def __init__(self, site: IdentityHarness) -> None:
-        self.site, name = site, site.authority.new_id()
-        self.admin_token = site.login("admin", "admin-secret", {"system": {"all": True}}).headers[
-            "x-subject-token"
-        ]
+    def __init__(self, harness: IdentityHarness) -> None:
+        self.harness, name = harness, harness.authority.new_id()
+        self.admin_token = harness.login(
+            "admin", "admin-secret", {"system": {"all": True}}
+        ).headers["x-subject-token"]
         self.id = self.admin("POST", "/v3/users", user={"name": name, "password": "pw"})["user"][
             "id"
         ]
@@ -44,13 +44,13 @@ class Member:
         self.password = {"user": {"id": self.id, "password": "pw"}}
 
     def admin(self, method: str, path: str, **body: Any) -> Any:
-        reply = self.site.call(method, path, body or None, token=self.admin_token)
+        reply = self.harness.call(method, path, body or None, token=self.admin_token)
         assert reply.status < 300, reply
         return reply.body
 
     def authenticate(self, query: str = "", **methods: Any) -> Reply:
         auth = {"identity": {"methods": list(methods), **methods}, "scope": self.scope}
-        return self.site.call("POST", TOKENS + query, {"auth": auth})
+        return self.harness.call("POST", TOKENS + query, {"auth": auth})
 
     def log_in(self, **methods: Any) -> Login:
         return login_of(self.authenticate("?renewable", password=self.password, **methods))
@@ -59,11 +59,11 @@ class Member:
         return self.authenticate(renewal={"id": login.token, "key": login.key})
 
     def is_valid(self, token: str) -> bool:
-        return self.site.call("GET", "/v3/auth/projects", token=token).status == 200
+        return self.harness.call("GET", "/v3/auth/projects", token=token).status == 200
 
     def revoke(self, token: str, query: str = "") -> int:
         headers = {"x-subject-token": token}
-        return self.site.call("DELETE", TOKENS + query, token=token, headers=headers).status
+        return self.harness.call("DELETE", TOKENS + query, token=token, headers=headers).status
 
 
 def login_of(reply: Reply) -> Login:
@@ -72,20 +72,20 @@ def login_of(reply: Reply) -> Login:
 
 
 @pytest.fixture
-def member(site: IdentityHarness) -> Member:
-    return Member(site)
+def member(harness: IdentityHarness) -> Member:
+    return Member(harness)
 
 
 def test_renewal_ends_after_twelve_hours_and_survives_key_rotations(member: Member) -> None:
-    site, login = member.site, member.log_in()
+    harness, login = member.harness, member.log_in()
     for _ in range(14):
-        site.env.advance(50 * 60)
-        keyring.rotate(site.keyring.directory, site.env)
-        site.keyring.load()
+        harness.env.advance(50 * 60)
+        keyring.rotate(harness.keyring.directory, harness.env)
+        harness.keyring.load()
         login = login_of(member.renew(login))
-    site.env.advance(19 * 60)
+    harness.env.advance(19 * 60)
     assert member.is_valid(login.token)
-    site.env.advance(60)
+    harness.env.advance(60)
     assert not member.is_valid(login.token)
     assert member.renew(login).status == 404
     assert LIFETIME_US < REVOCATION_RETENTION_US
@@ -97,7 +97,7 @@ def test_key_needs_a_valid_token_of_its_own_login(member: Member) -> None:
     assert member.renew(Login(other.token, login.key)).status == 401
     assert member.renew(Login(login.token, login.token)).status == 401
     assert member.authenticate(renewal={"id": login.token}).status == 400
-    member.site.env.advance(3600)
+    member.harness.env.advance(3600)
     assert member.renew(login).status == 404
 
 
@@ -109,7 +109,9 @@ def test_only_a_primary_login_gets_a_key(member: Member) -> None:
     assert member.authenticate("?renewable", token=token).status == 403
     body = {"application_credential": {"name": "ci"}}
     path = f"/v3/users/{member.id}/application_credentials"
-    created = member.site.call("POST", path, body, token=token["id"]).body["application_credential"]
+    created = member.harness.call("POST", path, body, token=token["id"]).body[
+        "application_credential"
+    ]
     credential = {"id": created["id"], "secret": created["secret"]}
     assert member.authenticate("?renewable", application_credential=credential).status == 403
     login = member.log_in()
@@ -122,7 +124,7 @@ def test_only_a_primary_login_gets_a_key(member: Member) -> None:
 @pytest.mark.parametrize("event", ["logout", "password", "disabled", "role"])
 def test_revocation_ends_every_token_of_the_login(member: Member, event: str) -> None:
     first = member.log_in()
-    member.site.env.advance(600)
+    member.harness.env.advance(600)
     second, concurrent = login_of(member.renew(first)), login_of(member.renew(first))
     assert all(member.is_valid(login.token) for login in (first, second, concurrent))
     if event == "logout":
@@ -141,17 +143,17 @@ def test_revocation_ends_every_token_of_the_login(member: Member, event: str) ->
 
 def test_revocation_that_arrives_after_a_renewal_still_applies(member: Member) -> None:
     """Another API process recorded the logout, and this process has not read it yet."""
-    site, login = member.site, member.log_in()
-    logout_us = site.env.wall_us()
-    site.env.advance(0.4)
+    harness, login = member.harness, member.log_in()
+    logout_us = harness.env.wall_us()
+    harness.env.advance(0.4)
     renewed = login_of(member.renew(login))
 
     async def deliver_revocation() -> None:
-        chain_id = decrypt_identity(site.keyring.keys, login.token).chain_id
-        async with site.database.write() as db:
+        chain_id = decrypt_identity(harness.keyring.keys, login.token).chain_id
+        async with harness.database.write() as db:
             await revocations.add(db, CHAIN, chain_id, logout_us)
 
-    site.run(deliver_revocation())
+    harness.run(deliver_revocation())
     assert not member.is_valid(renewed.token)
 
 
@@ -163,6 +165,6 @@ def test_renewal_respects_mfa_rules(member: Member) -> None:
     assert member.renew(without_passcode).status in {401, 404}
     first_step = member.authenticate("?renewable", password=member.password)
     assert (first_step.status, HEADER in first_step.headers) == (401, False)
-    code = passcode(secret, member.site.env.wall_us() // 1_000_000 // STEP_S)
+    code = passcode(secret, member.harness.env.wall_us() // 1_000_000 // STEP_S)
     login = member.log_in(totp={"user": {"id": member.id, "passcode": code}})
     assert member.renew(login).status == 201

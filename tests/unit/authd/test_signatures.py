@@ -21,10 +21,10 @@ ACCESS, SECRET = "ROOT" * 5, "root-secret"
 
 
 def signed_v4(
-    site: IdentityHarness, *, service: str = "ec2", query: bool = False
+    harness: IdentityHarness, *, service: str = "ec2", query: bool = False
 ) -> dict[str, Any]:
     """Sign a request with botocore and describe it as an EC2 endpoint would."""
-    del site
+    del harness
     request = AWSRequest("GET", f"http://{HOST}/", params={"Action": "DescribeInstances"})
     signer_class = SigV4QueryAuth if query else SigV4Auth
     options = {"expires": 300} if query else {}
@@ -77,31 +77,31 @@ def signed_v2() -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("query", [False, True])
-def test_version_4_signature_is_accepted(site: IdentityHarness, query: bool) -> None:
+def test_version_4_signature_is_accepted(harness: IdentityHarness, query: bool) -> None:
     """The signature may be in the header or in the query string."""
-    body = {"ec2Credentials": signed_v4(site, query=query)}
-    reply = site.admin("POST", "/v3/ec2tokens", body)
+    body = {"ec2Credentials": signed_v4(harness, query=query)}
+    reply = harness.admin("POST", "/v3/ec2tokens", body)
     assert reply.status == 200, reply
     assert reply.body["token"]["user"]["name"] == "admin"
     token = reply.headers["x-subject-token"]
-    assert site.call("GET", "/v3/auth/catalog", token=token).status == 200
+    assert harness.call("GET", "/v3/auth/catalog", token=token).status == 200
 
 
-def test_version_2_hmac_sha256_signature_is_accepted(site: IdentityHarness) -> None:
-    assert site.admin("POST", "/v3/ec2tokens", {"ec2Credentials": signed_v2()}).status == 200
+def test_version_2_hmac_sha256_signature_is_accepted(harness: IdentityHarness) -> None:
+    assert harness.admin("POST", "/v3/ec2tokens", {"ec2Credentials": signed_v2()}).status == 200
 
 
-def test_signature_verification_requires_authorization(site: IdentityHarness) -> None:
+def test_signature_verification_requires_authorization(harness: IdentityHarness) -> None:
     """CVE-2025-65073: anonymous callers get 401 and ordinary users get 403."""
     for path in ("/v3/ec2tokens", "/v3/s3tokens"):
-        body = {"ec2Credentials": signed_v4(site)}
-        assert site.call("POST", path, body).status == 401
-        assert site.demo("POST", "/v3/ec2tokens", body).status == 403
+        body = {"ec2Credentials": signed_v4(harness)}
+        assert harness.call("POST", path, body).status == 401
+        assert harness.demo("POST", "/v3/ec2tokens", body).status == 403
 
 
-def test_tampered_request_returns_401(site: IdentityHarness) -> None:
+def test_tampered_request_returns_401(harness: IdentityHarness) -> None:
     """Changing the path, verb, parameters, key, date, headers or body hash fails."""
-    good = signed_v4(site)
+    good = signed_v4(harness)
     for change in (
         {"path": "/other"},
         {"verb": "PUT"},
@@ -113,17 +113,17 @@ def test_tampered_request_returns_401(site: IdentityHarness) -> None:
         {"body_hash": ""},
     ):
         body = {"ec2Credentials": {**good, **change}}
-        assert site.admin("POST", "/v3/ec2tokens", body).status == 401, change
+        assert harness.admin("POST", "/v3/ec2tokens", body).status == 401, change
 
 
-def test_s3_signature_is_rejected_by_ec2tokens(site: IdentityHarness) -> None:
+def test_s3_signature_is_rejected_by_ec2tokens(harness: IdentityHarness) -> None:
     """A presigned S3 URL must not be exchangeable for a token."""
     for query in (False, True):
-        body = {"ec2Credentials": signed_v4(site, service="s3", query=query)}
-        assert site.admin("POST", "/v3/ec2tokens", body).status == 401
+        body = {"ec2Credentials": signed_v4(harness, service="s3", query=query)}
+        assert harness.admin("POST", "/v3/ec2tokens", body).status == 401
 
 
-def test_s3tokens_verifies_signature_without_issuing_token(site: IdentityHarness) -> None:
+def test_s3tokens_verifies_signature_without_issuing_token(harness: IdentityHarness) -> None:
     """Both version 2 and version 4 signatures are covered."""
     v2_text = b"GET\n\n\nSun, 22 Nov 2026 12:00:00 GMT\n/bucket/key"
     v2_signature = base64.b64encode(hmac.digest(SECRET.encode(), v2_text, "sha1")).decode()
@@ -141,18 +141,18 @@ def test_s3tokens_verifies_signature_without_issuing_token(site: IdentityHarness
             "token": base64.urlsafe_b64encode(text).decode(),
             "signature": signature,
         }
-        reply = site.admin("POST", "/v3/s3tokens", {"credentials": credentials})
+        reply = harness.admin("POST", "/v3/s3tokens", {"credentials": credentials})
         assert reply.status == 200
         assert reply.body["token"]["project"]["name"] == "admin"
         assert "x-subject-token" not in reply.headers
         wrong = {**credentials, "signature": signature[:-2] + "00"}
-        assert site.admin("POST", "/v3/s3tokens", {"credentials": wrong}).status == 401
+        assert harness.admin("POST", "/v3/s3tokens", {"credentials": wrong}).status == 401
 
 
-def test_ec2_token_cannot_be_rescoped(site: IdentityHarness) -> None:
+def test_ec2_token_cannot_be_rescoped(harness: IdentityHarness) -> None:
     """An EC2 key belongs to one project and must not gain a wider scope."""
-    reply = site.admin("POST", "/v3/ec2tokens", {"ec2Credentials": signed_v4(site)})
+    reply = harness.admin("POST", "/v3/ec2tokens", {"ec2Credentials": signed_v4(harness)})
     token = reply.headers["x-subject-token"]
     for scope in ({"system": {"all": True}}, {"domain": {"id": "default"}}, "unscoped"):
         auth = {"identity": {"methods": ["token"], "token": {"id": token}}, "scope": scope}
-        assert site.call("POST", "/v3/auth/tokens", {"auth": auth}).status == 403
+        assert harness.call("POST", "/v3/auth/tokens", {"auth": auth}).status == 403

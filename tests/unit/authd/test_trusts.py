@@ -15,23 +15,23 @@ PASSWORD = "a-password"
 class Parties:
     """A trustor with a role in a project, a trustee and a third user."""
 
-    def __init__(self, site: IdentityHarness, name: str) -> None:
-        self.site = site
+    def __init__(self, harness: IdentityHarness, name: str) -> None:
+        self.harness = harness
         self.name = name
-        self.project: dict[str, Any] = site.make("project", name=name)
+        self.project: dict[str, Any] = harness.create("project", name=name)
         self.ids: dict[str, str] = {}
         for party in ("trustor", "trustee", "third"):
-            user = site.make("user", name=f"{name}-{party}", password=PASSWORD)
+            user = harness.create("user", name=f"{name}-{party}", password=PASSWORD)
             self.ids[party] = user["id"]
-        self.role = site.make("role", name=f"{name}-role")
+        self.role = harness.create("role", name=f"{name}-role")
         self.grant = (
             f"/v3/projects/{self.project['id']}/users/{self.ids['trustor']}/roles/{self.role['id']}"
         )
-        assert site.admin("PUT", self.grant).status == 204
+        assert harness.admin("PUT", self.grant).status == 204
 
     def token(self, party: str, scope: Any = None) -> str:
         """Log in as one of the parties and return the token."""
-        reply = self.site.login(f"{self.name}-{party}", PASSWORD, scope)
+        reply = self.harness.login(f"{self.name}-{party}", PASSWORD, scope)
         return reply.headers["x-subject-token"]
 
     def lend(self, token: str = "", **attributes: Any) -> Reply:
@@ -46,11 +46,11 @@ class Parties:
             **attributes,
         }
         trust = {key: value for key, value in trust.items() if value != "absent"}
-        return self.site.call("POST", "/v3/OS-TRUST/trusts", {"trust": trust}, token=token)
+        return self.harness.call("POST", "/v3/OS-TRUST/trusts", {"trust": trust}, token=token)
 
     def use(self, trust_id: str, party: str = "trustee") -> Reply:
         """Log in with a trust scope."""
-        return self.site.login(
+        return self.harness.login(
             f"{self.name}-{party}", PASSWORD, {"OS-TRUST:trust": {"id": trust_id}}
         )
 
@@ -59,9 +59,9 @@ NUMBERS = itertools.count()
 
 
 @pytest.fixture
-def parties(site: IdentityHarness) -> Parties:
+def parties(harness: IdentityHarness) -> Parties:
     """Return new parties for each test."""
-    return Parties(site, f"case-{next(NUMBERS)}")
+    return Parties(harness, f"case-{next(NUMBERS)}")
 
 
 def test_trustee_acts_with_delegated_roles(parties: Parties) -> None:
@@ -80,22 +80,22 @@ def test_trustor_can_read_and_delete_trust(parties: Parties) -> None:
     """The trustee cannot delete the trust, and other users cannot read it."""
     trust = parties.lend().body["trust"]
     path = f"/v3/OS-TRUST/trusts/{trust['id']}"
-    site, project = parties.site, {"project": {"id": parties.project["id"]}}
+    harness, project = parties.harness, {"project": {"id": parties.project["id"]}}
     trustor = parties.token("trustor", project)
-    assert site.call("GET", path, token=trustor).body["trust"]["id"] == trust["id"]
-    assert site.call("GET", f"{path}/roles", token=trustor).body["roles"]
+    assert harness.call("GET", path, token=trustor).body["trust"]["id"] == trust["id"]
+    assert harness.call("GET", f"{path}/roles", token=trustor).body["roles"]
     role_path = f"{path}/roles/{parties.role['id']}"
-    assert site.call("HEAD", role_path, token=trustor).status == 200
-    assert site.call("GET", f"{path}/roles/none", token=trustor).status == 404
+    assert harness.call("HEAD", role_path, token=trustor).status == 200
+    assert harness.call("GET", f"{path}/roles/none", token=trustor).status == 404
     trustor_list_path = f"/v3/OS-TRUST/trusts?trustor_user_id={parties.ids['trustor']}"
-    assert len(site.call("GET", trustor_list_path, token=trustor).body["trusts"]) == 1
-    assert site.call("GET", "/v3/OS-TRUST/trusts", token=trustor).status == 403
+    assert len(harness.call("GET", trustor_list_path, token=trustor).body["trusts"]) == 1
+    assert harness.call("GET", "/v3/OS-TRUST/trusts", token=trustor).status == 403
     token = parties.use(trust["id"]).headers["x-subject-token"]
-    assert site.call("DELETE", path, token=token).status == 403
-    assert site.demo("GET", path).status == 403
-    assert site.call("DELETE", path, token=trustor).status == 204
-    assert site.call("GET", path, token=trustor).status == 404
-    assert site.call("GET", "/v3/auth/catalog", token=token).status == 401
+    assert harness.call("DELETE", path, token=token).status == 403
+    assert harness.demo("GET", path).status == 403
+    assert harness.call("DELETE", path, token=trustor).status == 204
+    assert harness.call("GET", path, token=trustor).status == 404
+    assert harness.call("GET", "/v3/auth/catalog", token=token).status == 401
 
 
 @pytest.mark.parametrize(
@@ -126,7 +126,7 @@ def test_only_the_trustor_can_create_a_trust(parties: Parties) -> None:
     """Even an administrator gets 403 when naming another user as trustor."""
     third = parties.token("third")
     assert parties.lend(third).status == 403
-    assert parties.lend(parties.site.token("admin")).status == 403
+    assert parties.lend(parties.harness.token("admin")).status == 403
 
 
 def test_trust_is_deleted_after_last_remaining_use(parties: Parties) -> None:
@@ -134,7 +134,7 @@ def test_trust_is_deleted_after_last_remaining_use(parties: Parties) -> None:
     assert parties.use(trust["id"]).status == 201
     assert parties.use(trust["id"]).status == 201
     assert parties.use(trust["id"]).status in {403, 404}
-    assert parties.site.admin("GET", f"/v3/OS-TRUST/trusts/{trust['id']}").status == 404
+    assert parties.harness.admin("GET", f"/v3/OS-TRUST/trusts/{trust['id']}").status == 404
 
 
 def test_redelegation_stays_within_parent_trust_limits(parties: Parties) -> None:
@@ -162,10 +162,10 @@ def test_redelegation_stays_within_parent_trust_limits(parties: Parties) -> None
     assert deeper.status == 403
     trustor = parties.token("trustor", {"project": {"id": parties.project["id"]}})
     path = f"/v3/OS-TRUST/trusts/{first['id']}"
-    assert parties.site.call("DELETE", path, token=trustor).status == 204
+    assert parties.harness.call("DELETE", path, token=trustor).status == 204
     assert parties.use(second["id"], "third").status == 404
     stale = reply.headers["x-subject-token"]
-    assert parties.site.call("GET", "/v3/auth/catalog", token=stale).status == 401
+    assert parties.harness.call("GET", "/v3/auth/catalog", token=stale).status == 401
 
 
 @pytest.mark.parametrize("what", ["grant", "role", "trustor", "project"])
@@ -179,35 +179,35 @@ def test_trust_ends_when_a_dependency_is_deleted(parties: Parties, what: str) ->
         "trustor": f"/v3/users/{parties.ids['trustor']}",
         "project": f"/v3/projects/{parties.project['id']}",
     }[what]
-    assert parties.site.admin("DELETE", path).status == 204
+    assert parties.harness.admin("DELETE", path).status == 204
     assert parties.use(trust["id"]).status in {401, 403, 404}
-    assert parties.site.call("GET", "/v3/auth/catalog", token=token).status == 401
+    assert parties.harness.call("GET", "/v3/auth/catalog", token=token).status == 401
 
 
 def test_application_credential_cannot_create_trusts(parties: Parties) -> None:
     """This holds even if it is unrestricted, as a trust could delegate any user role."""
-    site = parties.site
+    harness = parties.harness
     token = parties.token("trustor", {"project": {"id": parties.project["id"]}})
     path = f"/v3/users/{parties.ids['trustor']}/application_credentials"
     body = {"application_credential": {"name": "a", "unrestricted": True}}
-    credential = site.call("POST", path, body, token=token).body["application_credential"]
+    credential = harness.call("POST", path, body, token=token).body["application_credential"]
     auth_fields = {"id": credential["id"], "secret": credential["secret"]}
     identity = {"methods": ["application_credential"], "application_credential": auth_fields}
-    reply = site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
+    reply = harness.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
     assert parties.lend(reply.headers["x-subject-token"]).status == 403
 
 
-def test_disabling_trustor_domain_invalidates_trust_tokens(site: IdentityHarness) -> None:
+def test_disabling_trustor_domain_invalidates_trust_tokens(harness: IdentityHarness) -> None:
     """The trustee and project are in another domain, and impersonation is off."""
-    domain = site.make("domain", name="lenders")
-    project = site.make("project", name="neutral")
-    trustor = site.make("user", name="lender", password=PASSWORD, domain_id=domain["id"])
-    trustee = site.make("user", name="friend", password=PASSWORD)
-    member = site.admin("GET", "/v3/roles?name=member").body["roles"][0]["id"]
+    domain = harness.create("domain", name="lenders")
+    project = harness.create("project", name="neutral")
+    trustor = harness.create("user", name="lender", password=PASSWORD, domain_id=domain["id"])
+    trustee = harness.create("user", name="friend", password=PASSWORD)
+    member = harness.admin("GET", "/v3/roles?name=member").body["roles"][0]["id"]
     grant = f"/v3/projects/{project['id']}/users/{trustor['id']}/roles/{member}"
-    assert site.admin("PUT", grant).status == 204
+    assert harness.admin("PUT", grant).status == 204
     scope = {"project": {"id": project["id"]}}
-    reply = site.login("lender", PASSWORD, scope, domain["id"])
+    reply = harness.login("lender", PASSWORD, scope, domain["id"])
     trust = {
         "trustor_user_id": trustor["id"],
         "trustee_user_id": trustee["id"],
@@ -216,16 +216,16 @@ def test_disabling_trustor_domain_invalidates_trust_tokens(site: IdentityHarness
         "roles": [{"id": member}],
     }
     token = reply.headers["x-subject-token"]
-    created_trust = site.call("POST", "/v3/OS-TRUST/trusts", {"trust": trust}, token=token).body[
+    created_trust = harness.call("POST", "/v3/OS-TRUST/trusts", {"trust": trust}, token=token).body[
         "trust"
     ]
-    trust_login = site.login("friend", PASSWORD, {"OS-TRUST:trust": {"id": created_trust["id"]}})
+    trust_login = harness.login("friend", PASSWORD, {"OS-TRUST:trust": {"id": created_trust["id"]}})
     token = trust_login.headers["x-subject-token"]
     project_path = f"/v3/projects/{project['id']}"
-    assert site.call("GET", project_path, token=token).status == 200
+    assert harness.call("GET", project_path, token=token).status == 200
     path = f"/v3/domains/{domain['id']}"
-    assert site.admin("PATCH", path, {"domain": {"enabled": False}}).status == 200
-    assert site.call("GET", project_path, token=token).status == 401
+    assert harness.admin("PATCH", path, {"domain": {"enabled": False}}).status == 200
+    assert harness.call("GET", project_path, token=token).status == 401
 
 
 @pytest.mark.parametrize(
@@ -238,18 +238,18 @@ def test_disabling_trustor_domain_invalidates_trust_tokens(site: IdentityHarness
     ],
 )
 def test_revoking_trustee_invalidates_impersonation_tokens(
-    site: IdentityHarness, method: str, path: str, body: Any
+    harness: IdentityHarness, method: str, path: str, body: Any
 ) -> None:
     """These tokens name the trustor, but must end with the trustee's other sessions."""
-    parties = Parties(site, f"party-{next(NUMBERS)}")
-    domain = site.make("domain", name=parties.name)
-    trustee = site.make("user", name="friend", password=PASSWORD, domain_id=domain["id"])
+    parties = Parties(harness, f"party-{next(NUMBERS)}")
+    domain = harness.create("domain", name=parties.name)
+    trustee = harness.create("user", name="friend", password=PASSWORD, domain_id=domain["id"])
     trust = parties.lend(trustee_user_id=trustee["id"], impersonation=True).body["trust"]
-    trust_login = site.login(
+    trust_login = harness.login(
         "friend", PASSWORD, {"OS-TRUST:trust": {"id": trust["id"]}}, domain["id"]
     )
     token = trust_login.headers["x-subject-token"]
-    assert site.call("GET", "/v3/auth/projects", token=token).status == 200
+    assert harness.call("GET", "/v3/auth/projects", token=token).status == 200
     target_path = path.format(trustee=trustee["id"], domain=domain["id"])
-    assert site.admin(method, target_path, body).status in {200, 204}
-    assert site.call("GET", "/v3/auth/projects", token=token).status == 401
+    assert harness.admin(method, target_path, body).status in {200, 204}
+    assert harness.call("GET", "/v3/auth/projects", token=token).status == 401

@@ -47,7 +47,7 @@ POPULATED = {
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[BalancerHarness]:
+def harness(tmp_path: Path) -> Iterator[BalancerHarness]:
     harness = BalancerHarness(tmp_path)
     yield harness
     harness.network.close()
@@ -68,49 +68,49 @@ def paths_of(balancer: Item) -> dict[str, str]:
     }
 
 
-def row_count(site: BalancerHarness) -> int:
+def row_count(harness: BalancerHarness) -> int:
     async def count() -> int:
-        async with site.service.database.read() as db:
+        async with harness.service.database.read() as db:
             tables = [table for table in metadata.tables.values() if table.name != "balancer_host"]
             return sum([await rows.count(db, table) for table in tables])
 
-    return int(site.network.run(count()))
+    return int(harness.network.run(count()))
 
 
-def check_life_cycle(site: BalancerHarness) -> None:
-    paths = paths_of(site.balancer(**POPULATED))
+def check_life_cycle(harness: BalancerHarness) -> None:
+    paths = paths_of(harness.balancer(**POPULATED))
     for key, path in paths.items():
-        assert site.call("PUT", path, {key: {}}, who="other").status == 403
-        assert site.call("DELETE", path, who="demo:reader").status == 403
-        assert site.get(path, who="demo:reader")["provisioning_status"] == "ACTIVE"
-        updated = site.call("PUT", path, {key: {"tags": ["a"]}}).body[key]
+        assert harness.call("PUT", path, {key: {}}, who="other").status == 403
+        assert harness.call("DELETE", path, who="demo:reader").status == 403
+        assert harness.get(path, who="demo:reader")["provisioning_status"] == "ACTIVE"
+        updated = harness.call("PUT", path, {key: {"tags": ["a"]}}).body[key]
         assert (updated["provisioning_status"], updated["tags"]) == ("PENDING_UPDATE", ["a"])
-        assert site.call("DELETE", path).status == 409
-        site.settle()
-    assert len(site.get("pools?tags=a&admin_state_up=True&sort=name:desc")) == 1
-    assert site.call("DELETE", paths["loadbalancer"]).status == 400
-    site.change("DELETE", paths["pool"])
-    assert site.get(paths["listener"])["default_pool_id"] is None
-    assert site.call("GET", paths["healthmonitor"]).status == 404
-    site.change("DELETE", paths["loadbalancer"] + "?cascade=true")
-    assert row_count(site) == 0
-    assert site.network.list("port", "device_owner=Octavia") == []
+        assert harness.call("DELETE", path).status == 409
+        harness.settle()
+    assert len(harness.get("pools?tags=a&admin_state_up=True&sort=name:desc")) == 1
+    assert harness.call("DELETE", paths["loadbalancer"]).status == 400
+    harness.change("DELETE", paths["pool"])
+    assert harness.get(paths["listener"])["default_pool_id"] is None
+    assert harness.call("GET", paths["healthmonitor"]).status == 404
+    harness.change("DELETE", paths["loadbalancer"] + "?cascade=true")
+    assert row_count(harness) == 0
+    assert harness.network.list("port", "device_owner=Octavia") == []
 
 
-def test_life_cycle(site: BalancerHarness) -> None:
-    check_life_cycle(site)
+def test_life_cycle(harness: BalancerHarness) -> None:
+    check_life_cycle(harness)
 
 
 def test_life_cycle_on_postgresql(postgres: Any, tmp_path: Path) -> None:
-    site = BalancerHarness(tmp_path, postgres.new_database())
+    harness = BalancerHarness(tmp_path, postgres.new_database())
     try:
-        check_life_cycle(site)
+        check_life_cycle(harness)
     finally:
-        site.network.close()
+        harness.network.close()
 
 
-def test_invalid_values_are_rejected(site: BalancerHarness) -> None:
-    paths = paths_of(site.balancer(**POPULATED))
+def test_invalid_values_are_rejected(harness: BalancerHarness) -> None:
+    paths = paths_of(harness.balancer(**POPULATED))
     injected = "a\n  server evil 127.0.0.1:22"
     updates: list[tuple[str, Item]] = [
         ("listener", {"insert_headers": {"X-Forwarded-For": injected}}),
@@ -137,29 +137,29 @@ def test_invalid_values_are_rejected(site: BalancerHarness) -> None:
         ("member", {"monitor_address": "127.0.0.1"}),
     ]
     for key, values in updates:
-        reply = site.call("PUT", paths[key], {key: values})
+        reply = harness.call("PUT", paths[key], {key: values})
         assert (reply.status, reply.body["faultcode"]) == (400, "Client"), values
     addresses = "127.0.0.2 0.0.0.0 169.254.169.254 224.0.0.1 255.255.255.255 ::1 :: fe80::1 ff02::1"
     addresses += " ::ffff:127.0.0.1 fd00:ec2::254 fd00::1%eth0 localhost"
     members = [{"address": address} for address in addresses.split()]
-    site.network.outside()
-    site.network.network(who="other")
+    harness.network.external_network()
+    harness.network.network(who="other")
     members += [
         {"address": "10.0.0.5", "subnet_id": subnet["id"]}
-        for subnet in site.network.list("subnet", who="admin")
-        if subnet["id"] != site.subnet["id"]
+        for subnet in harness.network.list("subnet", who="admin")
+        if subnet["id"] != harness.subnet["id"]
     ]
     for member in members:
         body = {"member": {"protocol_port": 80, **member}}
-        assert site.call("POST", paths["pool"] + "/members", body).status == 400, member
+        assert harness.call("POST", paths["pool"] + "/members", body).status == 400, member
 
 
-def test_member_health_reaches_the_status_tree(site: BalancerHarness) -> None:
-    balancer = site.balancer(**POPULATED)
+def test_member_health_reaches_the_status_tree(harness: BalancerHarness) -> None:
+    balancer = harness.balancer(**POPULATED)
     paths = paths_of(balancer)
 
     async def report(*statuses: str) -> None:
-        async with site.service.database.write() as db:
+        async with harness.service.database.write() as db:
             for member, status in zip(balancer["pools"][0]["members"], statuses, strict=True):
                 await rows.update(db, tree.member, member["id"], {"operating_status": status})
             await operating.refresh(db, balancer["id"])
@@ -169,89 +169,89 @@ def test_member_health_reaches_the_status_tree(site: BalancerHarness) -> None:
         (("ONLINE", "ERROR"), ("DEGRADED", "DEGRADED")),
         (("ERROR", "ERROR"), ("DEGRADED", "ERROR")),  # The second pool still serves.
     ):
-        site.network.run(report(*members))
-        root = site.get(paths["loadbalancer"] + "/status")["loadbalancer"]
+        harness.network.run(report(*members))
+        root = harness.get(paths["loadbalancer"] + "/status")["loadbalancer"]
         pool = root["listeners"][0]["pools"][0]
         assert (root["operating_status"], pool["operating_status"]) == expected
-    site.change("DELETE", paths["healthmonitor"])
-    assert site.get(paths["member"])["operating_status"] == "NO_MONITOR"
+    harness.change("DELETE", paths["healthmonitor"])
+    assert harness.get(paths["member"])["operating_status"] == "NO_MONITOR"
 
 
-def test_batch_update_and_quotas(site: BalancerHarness) -> None:
-    paths = paths_of(site.balancer(**POPULATED))
+def test_batch_update_and_quotas(harness: BalancerHarness) -> None:
+    paths = paths_of(harness.balancer(**POPULATED))
     members, quota = paths["pool"] + "/members", f"quotas/{PROJECTS['demo']}"
-    assert site.call("PUT", quota, {"quota": {"member": 2}}).status == 403
-    site.change("PUT", quota, {"quota": {"member": 2}}, who="admin")
+    assert harness.call("PUT", quota, {"quota": {"member": 2}}).status == 403
+    harness.change("PUT", quota, {"quota": {"member": 2}}, who="admin")
     batch = {"members": [{**MEMBERS[0], "weight": 5}, {"address": "10.0.0.12", "protocol_port": 1}]}
-    assert site.call("PUT", members + "?additive_only=true", batch).status == 403
-    site.change("PUT", members, batch)
-    assert site.get(paths["member"])["weight"] == 5
-    assert [row["address"] for row in site.get(members)] == ["10.0.0.10", "10.0.0.12"]
+    assert harness.call("PUT", members + "?additive_only=true", batch).status == 403
+    harness.change("PUT", members, batch)
+    assert harness.get(paths["member"])["weight"] == 5
+    assert [row["address"] for row in harness.get(members)] == ["10.0.0.10", "10.0.0.12"]
 
     async def delete_project() -> None:
-        async with site.service.database.write() as db:
-            await delete_project_data(site.service, db, PROJECTS["demo"])
+        async with harness.service.database.write() as db:
+            await delete_project_data(harness.service, db, PROJECTS["demo"])
 
-    site.network.run(delete_project())
-    site.settle()
-    assert row_count(site) == 0
+    harness.network.run(delete_project())
+    harness.settle()
+    assert row_count(harness) == 0
 
 
-def test_quotas_are_checked_before_the_first_write(site: BalancerHarness) -> None:
-    members = paths_of(site.balancer(**POPULATED))["pool"] + "/members"
-    site.change("PUT", f"quotas/{PROJECTS['demo']}", {"quota": {"member": 3}}, who="admin")
-    creation = {"loadbalancer": {"vip_subnet_id": site.subnet["id"], **POPULATED}}
+def test_quotas_are_checked_before_the_first_write(harness: BalancerHarness) -> None:
+    members = paths_of(harness.balancer(**POPULATED))["pool"] + "/members"
+    harness.change("PUT", f"quotas/{PROJECTS['demo']}", {"quota": {"member": 3}}, who="admin")
+    creation = {"loadbalancer": {"vip_subnet_id": harness.subnet["id"], **POPULATED}}
     batch = {"members": [{"address": "10.0.0.12", "protocol_port": port} for port in range(1, 5)]}
     with recorded_statements() as statements:
-        assert site.call("POST", "loadbalancers", creation).status == 403
-        assert site.call("PUT", members, batch).status == 403
+        assert harness.call("POST", "loadbalancers", creation).status == 403
+        assert harness.call("PUT", members, batch).status == 403
     assert {sql.split()[0] for sql, _ in statements} == {"SELECT"}
 
 
-def test_policy_positions_and_paging(site: BalancerHarness) -> None:
-    balancer = site.balancer(listeners=[{"protocol": "HTTP", "protocol_port": 80}])
+def test_policy_positions_and_paging(harness: BalancerHarness) -> None:
+    balancer = harness.balancer(listeners=[{"protocol": "HTTP", "protocol_port": 80}])
     values = {"listener_id": balancer["listeners"][0]["id"], "action": "REJECT"}
     ids = {
-        name: site.change(
+        name: harness.change(
             "POST", "l7policies", {"l7policy": {**values, "name": name, "position": at}}
         )["id"]
         for name, at in (("a", None), ("b", 1), ("c", 9), ("d", 2))
     }
-    site.change("PUT", f"l7policies/{ids['b']}", {"l7policy": {"position": 3}})
-    site.change("DELETE", f"l7policies/{ids['a']}")
-    first = site.call(
+    harness.change("PUT", f"l7policies/{ids['b']}", {"l7policy": {"position": 3}})
+    harness.change("DELETE", f"l7policies/{ids['a']}")
+    first = harness.call(
         "GET", "/load-balancer/v2.0/lbaas/l7policies?sort=position&limit=2&fields=name,position"
     ).body
     assert first["l7policies"] == [{"name": "d", "position": 1}, {"name": "b", "position": 2}]
-    second = site.call("GET", first["l7policies_links"][0]["href"]).body
+    second = harness.call("GET", first["l7policies_links"][0]["href"]).body
     assert second["l7policies"] == [{"name": "c", "position": 3}]
-    assert site.get(second["l7policies_links"][0]["href"]) == first["l7policies"]
-    assert site.get("l7policies", who="other") == []
-    assert site.call("GET", "l7policies?colour=red").status == 400
+    assert harness.get(second["l7policies_links"][0]["href"]) == first["l7policies"]
+    assert harness.get("l7policies", who="other") == []
+    assert harness.call("GET", "l7policies?colour=red").status == 400
 
 
-def test_vip_port_is_protected_until_the_balancer_is_deleted(site: BalancerHarness) -> None:
-    network = site.network
-    port_id = network.make("port", network_id=site.subnet["network_id"])["id"]
+def test_vip_port_is_protected_until_the_balancer_is_deleted(harness: BalancerHarness) -> None:
+    network = harness.network
+    port_id = network.create("port", network_id=harness.subnet["network_id"])["id"]
     request = {"loadbalancer": {"vip_port_id": port_id}}
-    assert site.call("POST", "loadbalancers", request, who="other").status == 400
-    balancer = site.change("POST", "loadbalancers", request)
-    assert site.call("POST", "loadbalancers", request).status == 409
+    assert harness.call("POST", "loadbalancers", request, who="other").status == 400
+    balancer = harness.change("POST", "loadbalancers", request)
+    assert harness.call("POST", "loadbalancers", request).status == 409
     assert network.call("DELETE", f"/ports/{port_id}").status == 409
     changes: Item = {"device_id": "", "device_owner": "", "fixed_ips": []}
     for name, value in (changes | {"port_security_enabled": True}).items():
         assert network.update("port", port_id, **{name: value}).status == 409
     assert network.update("port", port_id, name="vip", security_groups=[]).status == 200
-    outside = network.outside()
-    network.router(site.subnet, outside=outside)
-    floating = network.make("floatingip", floating_network_id=outside["id"], port_id=port_id)
+    outside = network.external_network()
+    network.router(harness.subnet, outside=outside)
+    floating = network.create("floatingip", floating_network_id=outside["id"], port_id=port_id)
     assert floating["fixed_ip_address"] == balancer["vip_address"]
-    site.change("DELETE", f"loadbalancers/{balancer['id']}")
+    harness.change("DELETE", f"loadbalancers/{balancer['id']}")
     assert network.update("port", port_id, device_owner="Octavia").status == 409
     assert network.call("DELETE", f"/ports/{port_id}").status == 204
 
 
-def store_certificate(site: BalancerHarness, who: str) -> str:
+def store_certificate(harness: BalancerHarness, who: str) -> str:
     """Store a self-signed certificate in a container, and return the container's URL."""
     key, start = (
         ec.generate_private_key(ec.SECP256R1()),
@@ -275,80 +275,85 @@ def store_certificate(site: BalancerHarness, who: str) -> str:
             "payload_content_type": "application/octet-stream",
             "payload_content_encoding": "base64",
         }
-        reply = site.call("POST", "/key-manager/v1/secrets", secret, who=who)
+        reply = harness.call("POST", "/key-manager/v1/secrets", secret, who=who)
         references.append({"name": part, "secret_ref": reply.body["secret_ref"]})
     container = {"type": "certificate", "secret_refs": references}
     return str(
-        site.call("POST", "/key-manager/v1/containers", container, who=who).body["container_ref"]
+        harness.call("POST", "/key-manager/v1/containers", container, who=who).body["container_ref"]
     )
 
 
-def test_listener_keeps_a_copy_of_a_readable_certificate(site: BalancerHarness) -> None:
+def test_listener_keeps_a_copy_of_a_readable_certificate(harness: BalancerHarness) -> None:
     values = {
-        "loadbalancer_id": site.balancer()["id"],
+        "loadbalancer_id": harness.balancer()["id"],
         "protocol": "TERMINATED_HTTPS",
         "protocol_port": 443,
     }
-    local, foreign = store_certificate(site, "demo"), store_certificate(site, "other")
+    local, foreign = store_certificate(harness, "demo"), store_certificate(harness, "other")
     for references in ([], [foreign]):
         body = {"listener": {**values, "sni_container_refs": references}}
-        assert site.call("POST", "listeners", body).status == 400
-    listener = site.change(
+        assert harness.call("POST", "listeners", body).status == 400
+    listener = harness.change(
         "POST", "listeners", {"listener": {**values, "default_tls_container_ref": local}}
     )
     assert listener["tls_versions"] == ["TLSv1.2", "TLSv1.3"]
-    assert site.call("DELETE", local).status == 204
-    site.change("PUT", f"listeners/{listener['id']}", {"listener": {"hsts_max_age": 60}})
+    assert harness.call("DELETE", local).status == 204
+    harness.change("PUT", f"listeners/{listener['id']}", {"listener": {"hsts_max_age": 60}})
 
     async def stored_chain() -> str:
-        async with site.service.database.read() as db:
+        async with harness.service.database.read() as db:
             [row] = await rows.filter_by(db, tree.certificate, listener_id=listener["id"])
-        return site.service.secrets.unseal(listener["id"], row["sealed"]).chain_pem
+        return harness.service.secrets.unseal(listener["id"], row["sealed"]).chain_pem
 
-    assert "BEGIN CERTIFICATE" in site.network.run(stored_chain())
+    assert "BEGIN CERTIFICATE" in harness.network.run(stored_chain())
 
 
 def test_size_of_a_load_balancer_is_bounded(
-    site: BalancerHarness, monkeypatch: pytest.MonkeyPatch
+    harness: BalancerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    balancer = site.balancer(**POPULATED)
+    balancer = harness.balancer(**POPULATED)
     for name, limit in (("SERVERS_MAX", 3), ("CERTIFICATES_MAX", 1), ("CREATIONS_MAX", 3)):
         monkeypatch.setattr(editor, name, limit)
 
     def add_listener(port: int, **values: Any) -> int:
         values = {"protocol": "HTTP", "protocol_port": port, **values}
         body = {"listener": {"loadbalancer_id": balancer["id"], **values}}
-        status = site.call("POST", "listeners", body).status
-        site.settle()
+        status = harness.call("POST", "listeners", body).status
+        harness.settle()
         return status
 
     assert add_listener(81, default_pool_id=balancer["pools"][0]["id"]) == 409
     assert add_listener(81, l7policies=[{"action": "REJECT"}] * 3) == 400
-    tls = {"protocol": "TERMINATED_HTTPS", "sni_container_refs": [store_certificate(site, "demo")]}
+    tls = {
+        "protocol": "TERMINATED_HTTPS",
+        "sni_container_refs": [store_certificate(harness, "demo")],
+    }
     assert [add_listener(port, **tls) for port in (443, 444)] == [201, 409]
 
 
-def test_member_ports_need_port_quota(site: BalancerHarness) -> None:
-    members = paths_of(site.balancer(**POPULATED))["pool"] + "/members"
-    subnet = site.network.network("10.0.1.0/24")[1]
+def test_member_ports_need_port_quota(harness: BalancerHarness) -> None:
+    members = paths_of(harness.balancer(**POPULATED))["pool"] + "/members"
+    subnet = harness.network.network("10.0.1.0/24")[1]
     body = {"member": {"address": "10.0.1.9", "protocol_port": 80, "subnet_id": subnet["id"]}}
     for limit, status in ((1, 409), (-1, 201)):
-        site.network.admin("PUT", f"/quotas/{PROJECTS['demo']}", {"quota": {"port": limit}})
-        assert site.call("POST", members, body).status == status
+        harness.network.admin("PUT", f"/quotas/{PROJECTS['demo']}", {"quota": {"port": limit}})
+        assert harness.call("POST", members, body).status == status
 
 
-def test_fuzzed_requests_cause_no_server_error(site: BalancerHarness) -> None:
-    paths = paths_of(site.balancer(**POPULATED))
-    creation = {"loadbalancer": {"vip_subnet_id": site.subnet["id"], **POPULATED}}
+def test_fuzzed_requests_cause_no_server_error(harness: BalancerHarness) -> None:
+    paths = paths_of(harness.balancer(**POPULATED))
+    creation = {"loadbalancer": {"vip_subnet_id": harness.subnet["id"], **POPULATED}}
     templates: list[Any] = [("POST", "/v2/lbaas/loadbalancers", creation)] * 7
     templates += [("PUT", f"/v2/lbaas/{path}", {key: {"tags": []}}) for key, path in paths.items()]
-    routes = [route for route in routes_of(site.service) if route.path.startswith("/v2/lbaas")]
+    routes = [route for route in routes_of(harness.service) if route.path.startswith("/v2/lbaas")]
     fuzzer = ApiFuzzer(5, routes, templates)
-    site.change("PUT", f"quotas/{PROJECTS['admin']}", {"quota": {"loadbalancer": -1}}, who="admin")
+    harness.change(
+        "PUT", f"quotas/{PROJECTS['admin']}", {"quota": {"loadbalancer": -1}}, who="admin"
+    )
     for _ in range(100):
         method, path, body = fuzzer.request()
-        reply = site.call(method, f"/load-balancer{path}", body, who="admin")
+        reply = harness.call(method, f"/load-balancer{path}", body, who="admin")
         assert reply.status < 500, (method, path, body)
         fuzzer.learn(reply.body)
         if reply.status < 300 and method != "GET":
-            site.settle()
+            harness.settle()

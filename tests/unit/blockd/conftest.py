@@ -12,7 +12,7 @@ from tests.support.databases import DEFAULT_BACKENDS
 
 
 @pytest.fixture(params=DEFAULT_BACKENDS)
-def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[BlockStorageHarness]:
+def harness(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[BlockStorageHarness]:
     """Yield a service with empty tables, on SQLite and on PostgreSQL."""
     url = ""
     if request.param == "postgresql":

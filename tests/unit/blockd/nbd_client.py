@@ -124,7 +124,7 @@ class NbdClient:
     async def write(self, offset: int, data: bytes, flags: int = 0) -> StructuredReply:
         return await self.request(Command.WRITE, offset, len(data), data, flags)
 
-    async def gone(self) -> bool:
+    async def is_closed(self) -> bool:
         """Return True if the server has closed the connection."""
         try:
             return await self.reader.read() == b""

@@ -23,10 +23,10 @@ def row_of(route: Route | Action, operation: str) -> tuple[str, str, str]:
     return operation, since, RULE_LABELS.get(route.rule, f"`{route.rule}`")
 
 
-def served_operations(site: BlockStorageHarness) -> list[tuple[str, str, str]]:
+def served_operations(harness: BlockStorageHarness) -> list[tuple[str, str, str]]:
     """Return one row per operation, listing each action by name."""
     operations = []
-    for route in site.app.table.routes:
+    for route in harness.app.table.routes:
         if "{project_id}" in route.path:
             continue  # Every route also exists without the project ID.
         operation = f"{route.method} {route.path}"
@@ -40,9 +40,9 @@ def served_operations(site: BlockStorageHarness) -> list[tuple[str, str, str]]:
     return sorted(operations)
 
 
-def test_the_page_lists_every_operation_and_no_other(site: BlockStorageHarness) -> None:
+def test_the_page_lists_every_operation_and_no_other(harness: BlockStorageHarness) -> None:
     page = PAGE.read_text()
     listed = [(row["operation"], row["since"], row["rule"]) for row in ROW.finditer(page)]
-    expected = served_operations(site)
+    expected = served_operations(harness)
     assert sorted(listed) == expected
     assert f"{len(expected)} operations" in page

@@ -52,7 +52,7 @@ def test_attachments_of_a_volume_share_its_writer(tmp_path: Path) -> None:
         with pytest.raises(Conflict):
             await node.host.open(OpenCall("a", "w"))
         await node.host.close("a")
-        assert await a.gone()
+        assert await a.is_closed()
         assert await b.read(0, 5) == b"hello"
         await node.host.close("b")
         await node.host.close("b")
@@ -106,7 +106,7 @@ def test_writer_replaces_the_relay_of_a_live_migration(tmp_path: Path) -> None:
         await target.host.open(
             OpenCall("a", "v", after=(await source.volumes.describe("v")).writer)
         )
-        assert await relayed.gone()
+        assert await relayed.is_closed()
         for node in (source, target):
             await node.host.close_unused("a")
         assert await (await target.client("a")).read(0, 5) == b"hello"
@@ -127,7 +127,7 @@ def test_export_is_dropped_when_volume_is_attached_elsewhere(tmp_path: Path) -> 
         a = await node.client("a")
         await node.volumes.attach("v", "another node")
         await node.host.drop_lost()
-        assert await a.gone()
+        assert await a.is_closed()
         assert [row.name for row in node.host.rows()] == ["b", "view"]
         assert node.server.fence_marks.names() == {"a"}
         await node.host.open(OpenCall("a", "v"))
@@ -161,7 +161,7 @@ def test_relay_exposes_remote_export_on_local_socket(tmp_path: Path) -> None:
             await remote.host.relay(call)
         restarted = Node(node.root, node.volumes)
         await node.host.stop()
-        assert await relayed.gone()
+        assert await relayed.is_closed()
         await restarted.host.restore()
         assert await (await restarted.client("a")).read(0, 5) == b"hello"
         await restarted.host.close("a")
@@ -411,7 +411,7 @@ def test_stale_disk_is_not_reused_after_attach_elsewhere(tmp_path: Path) -> None
                 await node.volumes.revert("v", "s")
             await node.host.open(OpenCall(new, "v"))
             assert [row.name for row in node.host.rows()] == [new]
-            assert await client.gone()
+            assert await client.is_closed()
             client = await node.client(new)
             assert await client.read(0, 9) == (b"new" if attached_elsewhere else b"old").ljust(
                 9, b"\0"
@@ -431,7 +431,7 @@ def test_reopening_lost_export_attaches_again(tmp_path: Path) -> None:
         await client.write(0, b"old")
         await (await node.volumes.attach("v", "node n2")).write(0, b"new")
         await node.host.open(OpenCall("a", "v"))
-        assert await client.gone()
+        assert await client.is_closed()
         client = await node.client("a")
         assert await client.read(0, 3) == b"new"
         assert (await client.write(0, b"mine", 1)).error == 0
@@ -517,7 +517,7 @@ def test_failed_volume_still_owned_is_reattached(tmp_path: Path) -> None:
         await lose_writes_since(node.volumes, durable.id)
         assert (await client.write(0, b"lost")).error == Error.ESHUTDOWN
         await node.host.drop_lost()
-        assert await client.gone()
+        assert await client.is_closed()
         while not node.host.rows():
             await asyncio.sleep(0)
         assert await (await node.client("a")).read(0, 4) == b"kept"

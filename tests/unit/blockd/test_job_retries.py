@@ -19,26 +19,26 @@ from tests.support.block_harness import BlockStorageHarness
 from volume.contract import Disk
 
 
-def test_restarted_worker_finishes_a_claimed_job(site: BlockStorageHarness) -> None:
+def test_restarted_worker_finishes_a_claimed_job(harness: BlockStorageHarness) -> None:
     """A restarted worker immediately takes over jobs that its predecessor claimed."""
-    site.settles = False
-    name = site.call("POST", "/volumes", {"volume": {"size": 1}}).body["volume"]["id"]
+    harness.settles = False
+    name = harness.call("POST", "/volumes", {"volume": {"size": 1}}).body["volume"]["id"]
 
     async def crash() -> None:
-        async with site.database.write() as db:
-            await job_queue.claim(db, "node1/dead", site.env.wall_us(), 10)
+        async with harness.database.write() as db:
+            await job_queue.claim(db, "node1/dead", harness.env.wall_us(), 10)
 
-    site.run(crash())
-    site.run_until_idle()
+    harness.run(crash())
+    harness.run_until_idle()
     # The job still appears to belong to another worker.
-    assert site.status("volume", name) == "creating"
-    restarted_worker = create_worker(site.service)
+    assert harness.status("volume", name) == "creating"
+    restarted_worker = create_worker(harness.service)
 
     async def start() -> None:
         task = asyncio.create_task(restarted_worker.run_forever())
         async with asyncio.timeout(20):
             while True:
-                async with site.database.read() as db:
+                async with harness.database.read() as db:
                     if not await job_queue.pending(db):
                         break
                 await asyncio.sleep(0.01)
@@ -46,118 +46,118 @@ def test_restarted_worker_finishes_a_claimed_job(site: BlockStorageHarness) -> N
         with contextlib.suppress(asyncio.CancelledError):
             await task
 
-    site.run(start())
-    assert site.status("volume", name) == "available"
+    harness.run(start())
+    assert harness.status("volume", name) == "available"
 
 
-def test_job_is_retried_until_its_deadline(site: BlockStorageHarness) -> None:
+def test_job_is_retried_until_its_deadline(harness: BlockStorageHarness) -> None:
     """An extend waits while the daemon is down, and fails after the deadline."""
-    row = site.make("volume", size=1)
+    row = harness.create("volume", size=1)
     action = f"/volumes/{row['id']}/action"
     attach_args = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
-    site.call("POST", action, {"os-attach": attach_args})
-    site.exports.down = True
-    assert site.call("POST", action, {"os-extend": {"new_size": 2}}).status == 202
-    assert site.status("volume", row["id"]) == "extending"
-    site.exports.down = False
-    site.env.advance(5)
-    site.run_until_idle()
-    assert site.status("volume", row["id"]) == "in-use"
-    site.exports.down = True
-    site.call("POST", action, {"os-extend": {"new_size": 3}})
-    site.env.advance(3600)
-    site.run_until_idle()
-    assert site.status("volume", row["id"]) == "error_extending"
-    user_messages = site.call("GET", "/messages").body["messages"]
+    harness.call("POST", action, {"os-attach": attach_args})
+    harness.exports.down = True
+    assert harness.call("POST", action, {"os-extend": {"new_size": 2}}).status == 202
+    assert harness.status("volume", row["id"]) == "extending"
+    harness.exports.down = False
+    harness.env.advance(5)
+    harness.run_until_idle()
+    assert harness.status("volume", row["id"]) == "in-use"
+    harness.exports.down = True
+    harness.call("POST", action, {"os-extend": {"new_size": 3}})
+    harness.env.advance(3600)
+    harness.run_until_idle()
+    assert harness.status("volume", row["id"]) == "error_extending"
+    user_messages = harness.call("GET", "/messages").body["messages"]
     assert [message["resource_uuid"] for message in user_messages] == [row["id"]]
 
 
-def test_force_delete_waits_for_running_create_job(site: BlockStorageHarness) -> None:
+def test_force_delete_waits_for_running_create_job(harness: BlockStorageHarness) -> None:
     """A forced delete cancels queued jobs and waits for running ones. No data leaks."""
-    site.settles = False
-    name = site.call("POST", "/volumes", {"volume": {"size": 1}}).body["volume"]["id"]
+    harness.settles = False
+    name = harness.call("POST", "/volumes", {"volume": {"size": 1}}).body["volume"]["id"]
 
     async def begin(owner: str) -> dict:
-        async with site.database.write() as db:
-            claimed = await job_queue.claim(db, owner, site.env.wall_us(), 10)
+        async with harness.database.write() as db:
+            claimed = await job_queue.claim(db, owner, harness.env.wall_us(), 10)
         return claimed[0]
 
-    claimed_job = site.run(begin("node2/busy"))
+    claimed_job = harness.run(begin("node2/busy"))
     forced = {"os-force_delete": {}}
-    assert site.admin("POST", f"/volumes/{name}/action", forced).status == 202
-    site.run_until_idle()
+    assert harness.admin("POST", f"/volumes/{name}/action", forced).status == 202
+    harness.run_until_idle()
     # Another worker is still running the create job.
-    assert site.status("volume", name) == "deleting"
-    site.run(site.volumes.create(name, 1 << 30))
+    assert harness.status("volume", name) == "deleting"
+    harness.run(harness.volumes.create(name, 1 << 30))
 
     async def release() -> None:
-        async with site.database.write() as db:
-            await job_queue.release(db, claimed_job["id"], site.env.wall_us() + 10**9)
+        async with harness.database.write() as db:
+            await job_queue.release(db, claimed_job["id"], harness.env.wall_us() + 10**9)
 
-    site.run(release())
-    site.env.advance(40)
-    site.run_until_idle()
-    assert site.status("volume", name) == "gone"
+    harness.run(release())
+    harness.env.advance(40)
+    harness.run_until_idle()
+    assert harness.status("volume", name) == "gone"
     with pytest.raises(NotFound):
-        site.run(site.volumes.describe(name))
-    site.env.advance(10**4)
-    site.run_until_idle()
+        harness.run(harness.volumes.describe(name))
+    harness.env.advance(10**4)
+    harness.run_until_idle()
     with pytest.raises(NotFound):
-        site.run(site.volumes.describe(name))
+        harness.run(harness.volumes.describe(name))
 
 
-def test_abandoned_attach_or_detach_is_rolled_back(site: BlockStorageHarness) -> None:
+def test_abandoned_attach_or_detach_is_rolled_back(harness: BlockStorageHarness) -> None:
     """After an hour, `attaching` returns to available and `detaching` to in-use."""
-    row = site.make("volume", size=1)
+    row = harness.create("volume", size=1)
     action = f"/volumes/{row['id']}/action"
-    assert site.call("POST", action, {"os-reserve": None}).status == 202
-    assert site.status("volume", row["id"]) == "attaching"
-    site.env.advance(3601)
-    site.run_until_idle()
-    assert site.status("volume", row["id"]) == "available"
+    assert harness.call("POST", action, {"os-reserve": None}).status == 202
+    assert harness.status("volume", row["id"]) == "attaching"
+    harness.env.advance(3601)
+    harness.run_until_idle()
+    assert harness.status("volume", row["id"]) == "available"
     attach_args = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
-    site.call("POST", action, {"os-attach": attach_args})
-    site.call("POST", action, {"os-begin_detaching": None})
-    assert site.status("volume", row["id"]) == "detaching"
-    site.env.advance(3601)
-    site.run_until_idle()
-    assert site.status("volume", row["id"]) == "in-use"
+    harness.call("POST", action, {"os-attach": attach_args})
+    harness.call("POST", action, {"os-begin_detaching": None})
+    assert harness.status("volume", row["id"]) == "detaching"
+    harness.env.advance(3601)
+    harness.run_until_idle()
+    assert harness.status("volume", row["id"]) == "in-use"
 
 
 def test_abandoned_initialized_connection_expires_after_a_day(
-    site: BlockStorageHarness,
+    harness: BlockStorageHarness,
 ) -> None:
     """The volume becomes available and its export is closed."""
-    volume = site.make("volume", size=1)["id"]
+    volume = harness.create("volume", size=1)["id"]
     initialize = {"os-initialize_connection": {"connector": {"host": "node1"}}}
     for action in ({"os-reserve": None}, initialize):
-        assert site.call("POST", f"/volumes/{volume}/action", action).status in {200, 202}
-    site.env.advance(86_401)
-    site.run_until_idle()
-    assert site.status("volume", volume) == "available"
-    assert site.exports.open_exports == {}
+        assert harness.call("POST", f"/volumes/{volume}/action", action).status in {200, 202}
+    harness.env.advance(86_401)
+    harness.run_until_idle()
+    assert harness.status("volume", volume) == "available"
+    assert harness.exports.open_exports == {}
 
 
-def test_unschedulable_volume_gets_a_user_message(site: BlockStorageHarness) -> None:
+def test_unschedulable_volume_gets_a_user_message(harness: BlockStorageHarness) -> None:
     """The volume ends in error, and only its project can see the message."""
-    type_reply = site.admin(
+    type_reply = harness.admin(
         "POST", "/types", {"volume_type": {"name": "far", "extra_specs": {"vendor_name": "Far"}}}
     )
     assert type_reply.status == 200
-    row = site.make("volume", size=1, volume_type="far")
+    row = harness.create("volume", size=1, volume_type="far")
     assert row["status"] == "error"
-    user_messages = site.call("GET", "/messages").body["messages"]
+    user_messages = harness.call("GET", "/messages").body["messages"]
     assert user_messages[0]["resource_uuid"] == row["id"]
-    assert site.call("GET", f"/messages/{user_messages[0]['id']}", who="other").status == 404
-    assert site.call("DELETE", f"/messages/{user_messages[0]['id']}").status == 204
-    assert site.call("GET", "/messages").body["messages"] == []
+    assert harness.call("GET", f"/messages/{user_messages[0]['id']}", who="other").status == 404
+    assert harness.call("DELETE", f"/messages/{user_messages[0]['id']}").status == 204
+    assert harness.call("GET", "/messages").body["messages"] == []
 
 
 class FrozenWorker:
     """Simulation of a worker that freezes at its first call of a given method."""
 
-    def __init__(self, site: BlockStorageHarness, owner: object, method_name: str) -> None:
-        self.site = site
+    def __init__(self, harness: BlockStorageHarness, owner: object, method_name: str) -> None:
+        self.harness = harness
         self._owner, self._verb, self._real = owner, method_name, getattr(owner, method_name)
         self._asked, self._wake = asyncio.Event(), asyncio.Event()
         setattr(owner, method_name, self._wait)
@@ -180,151 +180,153 @@ class FrozenWorker:
         """
 
         async def run() -> None:
-            first = asyncio.create_task(self.site.worker.run_until_idle())
+            first = asyncio.create_task(self.harness.worker.run_until_idle())
             await self._asked.wait()
             if before is not None:
                 await before()
-            self.site.env.advance(silent_s)
-            other = dataclasses.replace(self.site.service, node="node2")
+            self.harness.env.advance(silent_s)
+            other = dataclasses.replace(self.harness.service, node="node2")
             await create_worker(other).run_until_idle()
             await work()
             self._wake.set()
             await first
 
-        self.site.run(asyncio.wait_for(run(), 20))
+        self.harness.run(asyncio.wait_for(run(), 20))
 
 
-def test_stale_revert_does_not_overwrite_guest_writes(site: BlockStorageHarness) -> None:
+def test_stale_revert_does_not_overwrite_guest_writes(harness: BlockStorageHarness) -> None:
     """A frozen node resumes its revert after another finished it and a guest wrote."""
-    volume = site.make("volume", size=1)["id"]
-    site.write(volume, 0, b"at the snapshot")
-    snapshot = site.make("snapshot", volume_id=volume)["id"]
-    site.settles = False
-    site.call("POST", f"/volumes/{volume}/action", {"revert": {"snapshot_id": snapshot}})
+    volume = harness.create("volume", size=1)["id"]
+    harness.write(volume, 0, b"at the snapshot")
+    snapshot = harness.create("snapshot", volume_id=volume)["id"]
+    harness.settles = False
+    harness.call("POST", f"/volumes/{volume}/action", {"revert": {"snapshot_id": snapshot}})
 
     async def use() -> None:
-        disk = await site.volumes.attach(volume, "guest")
+        disk = await harness.volumes.attach(volume, "guest")
         await disk.write(0, b"written since".ljust(15))
         guests.append(disk)
 
     guests: list[Disk] = []
-    FrozenWorker(site, site.volumes, "revert").while_frozen(use)
-    assert site.status("volume", volume) == "available"
-    site.run(guests[0].flush())  # The guest still has the volume attached.
-    assert site.read(volume, 0, 13) == b"written since"
+    FrozenWorker(harness, harness.volumes, "revert").while_frozen(use)
+    assert harness.status("volume", volume) == "available"
+    harness.run(guests[0].flush())  # The guest still has the volume attached.
+    assert harness.read(volume, 0, 13) == b"written since"
 
 
-def test_stale_restore_does_not_write_to_volume_in_use(site: BlockStorageHarness) -> None:
+def test_stale_restore_does_not_write_to_volume_in_use(harness: BlockStorageHarness) -> None:
     """The first attempt freezes before attaching, and a second completes the restore."""
-    volume = site.make("volume", size=1)["id"]
-    site.write(volume, 0, b"backed up")
-    backup = site.make("backup", volume_id=volume)["id"]
-    site.settles = False
+    volume = harness.create("volume", size=1)["id"]
+    harness.write(volume, 0, b"backed up")
+    backup = harness.create("backup", volume_id=volume)["id"]
+    harness.settles = False
     body = {"restore": {"volume_id": volume}}
-    assert site.call("POST", f"/backups/{backup}/restore", body).status == 202
+    assert harness.call("POST", f"/backups/{backup}/restore", body).status == 202
 
     async def use() -> None:
-        disk = await site.volumes.attach(volume, "guest")
+        disk = await harness.volumes.attach(volume, "guest")
         await disk.write(0, b"since then")
 
-    FrozenWorker(site, site.volumes, "attach").while_frozen(use)
-    assert site.status("volume", volume) == "available"
-    assert site.read(volume, 0, 10) == b"since then"
+    FrozenWorker(harness, harness.volumes, "attach").while_frozen(use)
+    assert harness.status("volume", volume) == "available"
+    assert harness.read(volume, 0, 10) == b"since then"
 
 
-def test_stale_attempt_does_not_replace_group_snapshot(site: BlockStorageHarness) -> None:
+def test_stale_attempt_does_not_replace_group_snapshot(harness: BlockStorageHarness) -> None:
     """The second attempt's snapshot stays, although the first one resumes later."""
-    volume_type = site.call("GET", "/types/default").body["volume_type"]["id"]
-    group_type = site.call("GET", "/group_types/default").body["group_type"]["id"]
+    volume_type = harness.call("GET", "/types/default").body["volume_type"]["id"]
+    group_type = harness.call("GET", "/group_types/default").body["group_type"]["id"]
     group_spec = {"group_type": group_type, "volume_types": [volume_type], "name": "group"}
-    group = site.call("POST", "/groups", {"group": group_spec}).body["group"]["id"]
-    volume = site.make("volume", size=1, group_id=group, volume_type=volume_type)["id"]
-    site.write(volume, 0, b"before")
-    site.settles = False
-    reply = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
+    group = harness.call("POST", "/groups", {"group": group_spec}).body["group"]["id"]
+    volume = harness.create("volume", size=1, group_id=group, volume_type=volume_type)["id"]
+    harness.write(volume, 0, b"before")
+    harness.settles = False
+    reply = harness.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
     assert reply.status == 202
 
     async def use() -> None:
-        disk = await site.volumes.attach(volume, "guest")
+        disk = await harness.volumes.attach(volume, "guest")
         await disk.write(0, b"after!")
 
-    FrozenWorker(site, site.volumes, "snapshot").while_frozen(use)
-    (snapshot,) = site.call("GET", "/snapshots").body["snapshots"]
+    FrozenWorker(harness, harness.volumes, "snapshot").while_frozen(use)
+    (snapshot,) = harness.call("GET", "/snapshots").body["snapshots"]
     assert snapshot["status"] == "available"
-    site.settles = True
-    copy = site.make("volume", size=1, snapshot_id=snapshot["id"])["id"]
-    assert site.read(copy, 0, 6) == b"before"
+    harness.settles = True
+    copy = harness.create("volume", size=1, snapshot_id=snapshot["id"])["id"]
+    assert harness.read(copy, 0, 6) == b"before"
 
 
 async def do_nothing() -> None:
     """Do nothing."""
 
 
-def test_stale_backup_attempt_writes_the_same_manifest(site: BlockStorageHarness) -> None:
+def test_stale_backup_attempt_writes_the_same_manifest(harness: BlockStorageHarness) -> None:
     """The volume's metadata changes between attempts, which both write one object."""
-    volume = site.make("volume", size=1, metadata={"is": "old"})["id"]
-    site.settles = False
+    volume = harness.create("volume", size=1, metadata={"is": "old"})["id"]
+    harness.settles = False
     body = {"backup": {"volume_id": volume}}
-    backup = site.call("POST", "/backups", body).body["backup"]["id"]
+    backup = harness.call("POST", "/backups", body).body["backup"]["id"]
 
     async def change() -> None:
         update = {"volume": {"metadata": {"is": "new"}}}
-        assert (await site.acall("PUT", f"/volumes/{volume}", update)).status == 200
+        assert (await harness.acall("PUT", f"/volumes/{volume}", update)).status == 200
 
-    FrozenWorker(site, site.chunks, "put").while_frozen(do_nothing, change)
-    site.settles = True
-    restored = site.make("volume", backup_id=backup, size=1)
+    FrozenWorker(harness, harness.chunks, "put").while_frozen(do_nothing, change)
+    harness.settles = True
+    restored = harness.create("volume", backup_id=backup, size=1)
     assert (restored["status"], restored["metadata"]) == ("available", {"is": "old"})
 
 
 def test_deleting_a_volume_during_restore_leaves_no_data(
-    site: BlockStorageHarness,
+    harness: BlockStorageHarness,
 ) -> None:
     """The deletion arrives just before the restore creates the volume's storage."""
-    volume = site.make("volume", size=1)["id"]
-    backup = site.make("backup", volume_id=volume)["id"]
-    site.settles = False
-    reply = site.call("POST", f"/backups/{backup}/restore", {"restore": {}})
+    volume = harness.create("volume", size=1)["id"]
+    backup = harness.create("backup", volume_id=volume)["id"]
+    harness.settles = False
+    reply = harness.call("POST", f"/backups/{backup}/restore", {"restore": {}})
     target = reply.body["restore"]["volume_id"]
 
     async def remove() -> None:
         path = f"/volumes/{target}/action"
-        assert (await site.acall("POST", path, {"os-force_delete": {}}, who="admin")).status == 202
+        assert (
+            await harness.acall("POST", path, {"os-force_delete": {}}, who="admin")
+        ).status == 202
 
-    FrozenWorker(site, site.volumes, "create").while_frozen(do_nothing, remove, silent_s=0)
-    site.run_until_idle()
-    assert site.status("volume", target) == "gone"
-    assert site.status("backup", backup) == "available"
+    FrozenWorker(harness, harness.volumes, "create").while_frozen(do_nothing, remove, silent_s=0)
+    harness.run_until_idle()
+    assert harness.status("volume", target) == "gone"
+    assert harness.status("backup", backup) == "available"
     with pytest.raises(NotFound):
-        site.run(site.volumes.describe(target))
+        harness.run(harness.volumes.describe(target))
 
 
 @pytest.mark.parametrize("job", ["revert", "restore", "restore anew", "copy"])
 def test_restored_database_does_not_overwrite_later_writes(
-    site: BlockStorageHarness, job: str
+    harness: BlockStorageHarness, job: str
 ) -> None:
     """A database backup still has a job that has since finished.
 
     Running it again must not overwrite a guest's later writes.
     """
-    volume = site.make("volume", size=1)["id"]
-    site.write(volume, 0, b"then")
+    volume = harness.create("volume", size=1)["id"]
+    harness.write(volume, 0, b"then")
     request: tuple[str, object]
     if job == "revert":
-        snapshot = site.make("snapshot", volume_id=volume)["id"]
+        snapshot = harness.create("snapshot", volume_id=volume)["id"]
         request = f"/volumes/{volume}/action", {"revert": {"snapshot_id": snapshot}}
     elif job == "copy":
-        volume_type = site.admin("POST", "/types", {"volume_type": {"name": "sealed"}})
+        volume_type = harness.admin("POST", "/types", {"volume_type": {"name": "sealed"}})
         path = f"/types/{volume_type.body['volume_type']['id']}/encryption"
         encryption = {"provider": "luks", "control_location": "back-end"}
-        assert site.admin("POST", path, {"encryption": encryption}).status == 200
+        assert harness.admin("POST", path, {"encryption": encryption}).status == 200
         request = "/volumes", {"volume": {"source_volid": volume, "volume_type": "sealed"}}
     else:
-        backup = site.make("backup", volume_id=volume)["id"]
+        backup = harness.create("backup", volume_id=volume)["id"]
         into = {"volume_id": volume} if job == "restore" else {}
         request = f"/backups/{backup}/restore", {"restore": into}
-    site.settles = False
-    reply = site.call("POST", *request)
+    harness.settles = False
+    reply = harness.call("POST", *request)
     assert reply.status == 202
     if job == "restore anew":
         volume = reply.body["restore"]["volume_id"]
@@ -332,24 +334,24 @@ def test_restored_database_does_not_overwrite_later_writes(
         volume = reply.body["volume"]["id"]
 
     async def waiting() -> JsonObject:
-        async with site.database.read() as db:
+        async with harness.database.read() as db:
             return (await rows.fetch_all(db, sa.select(job_queue.TABLE)))[0]
 
     async def put_back(job_row: JsonObject) -> None:
-        async with site.database.write() as db:
+        async with harness.database.write() as db:
             await rows.insert(db, job_queue.TABLE, job_row)
 
     async def use() -> None:
-        disk = await site.volumes.attach(volume, "guest")
+        disk = await harness.volumes.attach(volume, "guest")
         await disk.write(0, b"since")
 
-    copied = site.run(waiting())
-    site.run_until_idle()
-    assert site.status("volume", volume) == "available"
-    site.run(put_back(copied))
-    site.run_until_idle()  # Nothing has been written since, so the job runs again.
-    assert site.read(volume, 0, 4) == b"then"
-    site.run(use())
-    site.run(put_back(copied))
-    site.run_until_idle()
-    assert site.read(volume, 0, 5) == b"since"
+    copied = harness.run(waiting())
+    harness.run_until_idle()
+    assert harness.status("volume", volume) == "available"
+    harness.run(put_back(copied))
+    harness.run_until_idle()  # Nothing has been written since, so the job runs again.
+    assert harness.read(volume, 0, 4) == b"then"
+    harness.run(use())
+    harness.run(put_back(copied))
+    harness.run_until_idle()
+    assert harness.read(volume, 0, 5) == b"since"

@@ -25,7 +25,7 @@ from volume.memory import MemoryVolumes
 SIZE = 8 << 20
 
 
-class Site:
+class Harness:
     """Server that exports volume `v`, which has snapshot `s`.
 
     The volume's first 4096 bytes are ones.
@@ -55,15 +55,15 @@ class Site:
         return client
 
 
-def on_site(
-    root: Path, work: Callable[[Site], Awaitable[None]], *, read_only: bool = False
+def on_harness(
+    root: Path, work: Callable[[Harness], Awaitable[None]], *, read_only: bool = False
 ) -> None:
     async def body() -> None:
-        site = Site(root)
-        await site.start(read_only=read_only)
+        harness = Harness(root)
+        await harness.start(read_only=read_only)
         async with asyncio.timeout(30):
-            await work(site)
-            await site.server.close()
+            await work(harness)
+            await harness.server.close()
 
     asyncio.run(body())
 
@@ -72,8 +72,8 @@ def on_site(
 def test_commands_work_with_compact_and_extended_headers(tmp_path: Path, extended: bool) -> None:
     """Writes may be unaligned, and holes are returned as hole chunks."""
 
-    async def work(site: Site) -> None:
-        client = await site.client(extended=extended)
+    async def work(harness: Harness) -> None:
+        client = await harness.client(extended=extended)
         assert (await client.write(1000, b"abc" * 500, Flag.FUA)).error == 0
         assert await client.read(999, 1502) == b"\1" + b"abc" * 500 + b"\1"
         hole = await client.request(Command.READ, 1 << 20, 4096)
@@ -84,16 +84,16 @@ def test_commands_work_with_compact_and_extended_headers(tmp_path: Path, extende
         assert (await client.request(Command.CACHE, 0, SIZE)).error == 0
         assert (await client.request(Command.FLUSH)).error == 0
         client.send(Command.DISC)
-        assert await client.gone()
+        assert await client.is_closed()
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 def test_simple_replies_for_old_clients(tmp_path: Path) -> None:
     """A simple reply is 16 bytes, followed by the data on success."""
 
-    async def work(site: Site) -> None:
-        client = await site.client(structured=False)
+    async def work(harness: Harness) -> None:
+        client = await harness.client(structured=False)
         for offset, expected_error in ((0, Error.OK), (SIZE, Error.EINVAL)):
             cookie = client.send(Command.READ, offset, 16)
             head = await client.reader.readexactly(wire.SIMPLE_REPLY.size)
@@ -106,7 +106,7 @@ def test_simple_replies_for_old_clients(tmp_path: Path) -> None:
                 assert await client.reader.readexactly(16) == b"\1" * 16
         client.close()
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 @pytest.mark.parametrize(
@@ -132,64 +132,64 @@ def test_invalid_requests_fail_without_ending_the_session(
 ) -> None:
     """Each request gets the error number that the protocol specifies."""
 
-    async def work(site: Site) -> None:
-        client = await site.client()
+    async def work(harness: Harness) -> None:
+        client = await harness.client()
         assert (await client.request(command, offset, length, flags=flags)).error == wanted
         assert await client.read(0, 4) == b"\1\1\1\1"
         client.close()
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 def test_payload_of_out_of_range_write_is_discarded(tmp_path: Path) -> None:
     """The payload must not be parsed as the next request."""
 
-    async def work(site: Site) -> None:
-        client = await site.client()
+    async def work(harness: Harness) -> None:
+        client = await harness.client()
         assert (await client.write(SIZE - 2, b"abcd")).error == Error.ENOSPC
         assert await client.read(0, 2) == b"\1\1"
         client.close()
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 def test_oversized_read_fails_and_oversized_write_disconnects(tmp_path: Path) -> None:
     """A client cannot make the server allocate more than the maximum payload."""
 
-    async def work(site: Site) -> None:
-        await site.disk.resize(1 << 30)
-        client = await site.client()
+    async def work(harness: Harness) -> None:
+        await harness.disk.resize(1 << 30)
+        client = await harness.client()
         too_much = wire.PAYLOAD_BYTES_MAX + 1
         assert (await client.request(Command.READ, 0, too_much)).error == Error.EOVERFLOW
         client.send(Command.WRITE, 0, too_much)
-        assert await client.gone()
+        assert await client.is_closed()
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 def test_bad_magic_or_partial_header_ends_the_session(tmp_path: Path) -> None:
     """Other sessions are unaffected."""
 
-    async def work(site: Site) -> None:
-        good = await site.client()
-        bad = await site.client()
+    async def work(harness: Harness) -> None:
+        good = await harness.client()
+        bad = await harness.client()
         bad.writer.write(b"\0" * wire.REQUEST.size)
-        assert await bad.gone()
-        half = await site.client()
+        assert await bad.is_closed()
+        half = await harness.client()
         half.writer.write(struct.pack(">I", wire.REQUEST_MAGIC))
         half.writer.write_eof()
-        assert await half.gone()
+        assert await half.is_closed()
         assert await good.read(0, 1) == b"\1"
         good.close()
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 def test_read_only_export_rejects_modifications(tmp_path: Path) -> None:
     """Write, write-zeroes and trim fail with EPERM, but flush is allowed."""
 
-    async def work(site: Site) -> None:
-        client = await site.client()
+    async def work(harness: Harness) -> None:
+        client = await harness.client()
         assert (await client.write(0, b"x")).error == Error.EPERM
         for command in (Command.TRIM, Command.WRITE_ZEROES):
             assert (await client.request(command, 0, 512)).error == Error.EPERM
@@ -197,16 +197,16 @@ def test_read_only_export_rejects_modifications(tmp_path: Path) -> None:
         assert await client.read(0, 1) == b"\1"
         client.close()
 
-    on_site(tmp_path, work, read_only=True)
+    on_harness(tmp_path, work, read_only=True)
 
 
 @pytest.mark.parametrize("extended", [False, True])
 def test_block_status_reports_holes_and_changes(tmp_path: Path, extended: bool) -> None:
     """Each negotiated context is reported. REQ_ONE returns only the first extent."""
 
-    async def work(site: Site) -> None:
-        await site.disk.write(8192, b"\2" * 4096)
-        client = await NbdClient.connect(site.path)
+    async def work(harness: Harness) -> None:
+        await harness.disk.write(8192, b"\2" * 4096)
+        client = await NbdClient.connect(harness.path)
         option = Option.EXTENDED_HEADERS if extended else Option.STRUCTURED_REPLY
         await client.option(option)
         names = (ALLOCATION, CHANGED_SINCE + "s", "unknown:x")
@@ -232,14 +232,14 @@ def test_block_status_reports_holes_and_changes(tmp_path: Path, extended: bool) 
         assert runs[CHANGED_SINCE + "s"] == [(8192, 0), (4096, wire.STATE_DIRTY), (rest, 0)]
         client.close()
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 def test_contexts_are_listed_by_name_and_by_namespace(tmp_path: Path) -> None:
     """A list request without queries returns all contexts."""
 
-    async def work(site: Site) -> None:
-        client = await NbdClient.connect(site.path)
+    async def work(harness: Harness) -> None:
+        client = await NbdClient.connect(harness.path)
         for context_queries, expected in (
             ((), [ALLOCATION, CHANGED_SINCE + "s"]),
             (("base:",), [ALLOCATION]),
@@ -257,54 +257,54 @@ def test_contexts_are_listed_by_name_and_by_namespace(tmp_path: Path) -> None:
         assert set_reply.kind == Reply.ERR_INVALID
         client.close()
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 def test_export_socket_exposes_only_its_own_export(tmp_path: Path) -> None:
     """Other exports are neither listed nor reachable by name."""
 
-    async def work(site: Site) -> None:
-        await site.volumes.create("w", SIZE)
-        other = await site.volumes.attach("w", "test")
-        await site.server.add(Export("w", "w", other))
-        client = await NbdClient.connect(site.path)
+    async def work(harness: Harness) -> None:
+        await harness.volumes.create("w", SIZE)
+        other = await harness.volumes.attach("w", "test")
+        await harness.server.add(Export("w", "w", other))
+        client = await NbdClient.connect(harness.path)
         listed = await client.option(Option.LIST)
         assert [option_reply.data[4:] for option_reply in listed[:-1]] == [b"v"]
         (error_reply,) = await client.option(Option.INFO, encode_string("w") + b"\0\0")
         assert error_reply.kind == Reply.ERR_UNKNOWN
         client.send_option(Option.EXPORT_NAME, b"w")
-        assert await client.gone()
+        assert await client.is_closed()
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 def test_disconnect_leaves_no_partial_writes(tmp_path: Path) -> None:
     """A partly received write is not applied, and the export can be removed at once."""
 
-    async def work(site: Site) -> None:
-        client = await site.client()
+    async def work(harness: Harness) -> None:
+        client = await harness.client()
         for number in range(64):
             client.send(Command.WRITE, 65536 + number * 4096, 4096, bytes([number + 1]) * 4096)
         client.send(Command.WRITE, 4 << 20, 4096, b"half")
         await client.writer.drain()
         client.writer.transport.abort()
-        await site.server.remove("v")
-        data = await site.disk.read(65536, 64 * 4096)
+        await harness.server.remove("v")
+        data = await harness.disk.read(65536, 64 * 4096)
         for number in range(64):
             block = data[number * 4096 : number * 4096 + 4096]
             assert block in {bytes(4096), bytes([number + 1]) * 4096}
-        assert await site.disk.read(4 << 20, 4096) == bytes(4096)
+        assert await harness.disk.read(4 << 20, 4096) == bytes(4096)
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 def test_write_is_acknowledged_when_the_disk_signals(tmp_path: Path) -> None:
     """Other requests complete meanwhile, and an early disconnect leaks nothing."""
 
-    async def work(site: Site) -> None:
-        disk: Any = site.disk
+    async def work(harness: Harness) -> None:
+        disk: Any = harness.disk
         disk.__class__ = WriteThroughDisk
-        client = await site.client()
+        client = await harness.client()
         first = client.send(Command.WRITE, 0, 4096, b"a" * 4096)
         assert (await client.request(Command.FLUSH)).error == 0
         disk.acknowledge(True)
@@ -314,36 +314,36 @@ def test_write_is_acknowledged_when_the_disk_signals(tmp_path: Path) -> None:
             await asyncio.sleep(0)
         client.close()
         disk.acknowledge(False)
-        await site.server.remove("v")
+        await harness.server.remove("v")
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 def test_requests_in_flight_are_bounded(tmp_path: Path) -> None:
     """The server stops reading at REQUESTS_MAX, and later answers every request."""
 
-    async def work(site: Site) -> None:
-        client = await site.client()
-        site.export.hold()
+    async def work(harness: Harness) -> None:
+        client = await harness.client()
+        harness.export.hold()
         count = 3 * transmission.REQUESTS_MAX
         cookies = {client.send(Command.WRITE, n * 512, 512, bytes(512)) for n in range(count)}
         for _ in range(200):
             await asyncio.sleep(0)
-        (session,) = site.server._sessions["v"]
+        (session,) = harness.server._sessions["v"]
         assert len(session._in_flight) <= transmission.REQUESTS_MAX
-        site.export.release()
+        harness.export.release()
         replied = {(await client.receive())[0] for _ in range(count)}
         assert replied == cookies
         client.close()
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 def test_requests_can_be_pipelined_behind_the_handshake(tmp_path: Path) -> None:
     """All are answered, although they exceed the request limit and the buffer."""
 
-    async def work(site: Site) -> None:
-        client = await NbdClient.connect(site.path)
+    async def work(harness: Harness) -> None:
+        client = await NbdClient.connect(harness.path)
         name = encode_string("v") + struct.pack(">H", 0)
         head = wire.REQUEST_MAGIC, 0, Command.WRITE_ZEROES
         count = transmission.BUFFER_BYTES // wire.REQUEST.size + 2 * transmission.REQUESTS_MAX
@@ -358,20 +358,20 @@ def test_requests_can_be_pipelined_behind_the_handshake(tmp_path: Path) -> None:
         assert {error for _, error, _ in replies} == {0}
         assert sorted(cookie for _, _, cookie in replies) == list(range(count))
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 def test_removing_an_export_disconnects_its_clients(tmp_path: Path) -> None:
     """New connections to its socket fail as well."""
 
-    async def work(site: Site) -> None:
-        client = await site.client()
-        await site.server.remove("v")
-        assert await client.gone()
+    async def work(harness: Harness) -> None:
+        client = await harness.client()
+        await harness.server.remove("v")
+        assert await client.is_closed()
         with pytest.raises((FileNotFoundError, ConnectionRefusedError)):
-            await NbdClient.connect(site.path)
+            await NbdClient.connect(harness.path)
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 @pytest.mark.parametrize("held", [True, False])
@@ -381,30 +381,30 @@ def test_held_or_throttled_export_is_removed_immediately(tmp_path: Path, held: b
     Waiting writes were never acknowledged, so they can be dropped.
     """
 
-    async def work(site: Site) -> None:
+    async def work(harness: Harness) -> None:
         if held:
-            site.export.hold()
+            harness.export.hold()
         else:
-            site.export.set_limits(Limits(write_iops=1))
-        client = await site.client()
+            harness.export.set_limits(Limits(write_iops=1))
+        client = await harness.client()
         for number in range(100):
             client.send(Command.WRITE, number * 4096, 4096, b"x" * 4096)
         last = client.send(Command.READ, 0, 1)
         while (await client.receive())[0] != last:
             pass
-        await site.server.remove("v")
-        assert await site.disk.read(99 * 4096, 4096) == bytes(4096)
+        await harness.server.remove("v")
+        assert await harness.disk.read(99 * 4096, 4096) == bytes(4096)
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 def test_qos_limits_throttle_requests(tmp_path: Path) -> None:
     """All connections of an attachment share its limits."""
 
-    async def work(site: Site) -> None:
-        site.export.set_limits(Limits(write_iops=50))
+    async def work(harness: Harness) -> None:
+        harness.export.set_limits(Limits(write_iops=50))
         loop = asyncio.get_running_loop()
-        clients = [await site.client(), await site.client()]
+        clients = [await harness.client(), await harness.client()]
         started = loop.time()
         for number in range(60):
             await clients[number % 2].write(0, b"x")
@@ -412,7 +412,7 @@ def test_qos_limits_throttle_requests(tmp_path: Path) -> None:
         for client in clients:
             client.close()
 
-    on_site(tmp_path, work)
+    on_harness(tmp_path, work)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root makes files of root's")
@@ -420,12 +420,15 @@ def test_export_sockets_belong_to_cloud_owner_when_run_as_root(tmp_path: Path) -
     """`qemu-img` needs no `sudo` for the address that `ringstack volume export` prints."""
     os.chown(tmp_path, 65534, 65534)
 
-    async def work(site: Site) -> None:
-        stats = [path.stat() for path in (site.path.parent, site.path.resolve().parent, site.path)]
+    async def work(harness: Harness) -> None:
+        stats = [
+            path.stat()
+            for path in (harness.path.parent, harness.path.resolve().parent, harness.path)
+        ]
         assert [(stat.st_uid, stat.st_mode & 0o777) for stat in stats] == [
             (65534, 0o711),
             (65534, 0o700),  # This directory protects the socket.
             (65534, 0o666),
         ]
 
-    on_site(tmp_path / "nbd", work)
+    on_harness(tmp_path / "nbd", work)

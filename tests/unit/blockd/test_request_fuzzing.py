@@ -47,13 +47,13 @@ def random_body(rng: random.Random, route: Route, values: list[Any]) -> Any:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_no_request_causes_a_server_error(site: BlockStorageHarness, seed: int) -> None:
+def test_no_request_causes_a_server_error(harness: BlockStorageHarness, seed: int) -> None:
     """Requests are sent as an administrator, so that they reach the most code."""
     rng = random.Random(seed)
-    volume = site.make("volume", size=1, who="admin")["id"]
-    snapshot = site.make("snapshot", volume_id=volume, who="admin")["id"]
-    backup = site.make("backup", volume_id=volume, who="admin")["id"]
-    volume_type = site.admin("GET", "/types/default").body["volume_type"]["id"]
+    volume = harness.create("volume", size=1, who="admin")["id"]
+    snapshot = harness.create("snapshot", volume_id=volume, who="admin")["id"]
+    backup = harness.create("backup", volume_id=volume, who="admin")["id"]
+    volume_type = harness.admin("GET", "/types/default").body["volume_type"]["id"]
     existing_ids = {
         "volume_id": volume,
         "owner_id": volume,
@@ -62,11 +62,11 @@ def test_no_request_causes_a_server_error(site: BlockStorageHarness, seed: int) 
         "type_id": volume_type,
     }
     values = [*VALUES, volume, snapshot, backup, volume_type, [volume]]
-    routes = [route for route in site.app.table.routes if "{project_id}" not in route.path]
-    site.settles = False
+    routes = [route for route in harness.app.table.routes if "{project_id}" not in route.path]
+    harness.settles = False
     for _ in range(REQUESTS):
         route = rng.choice(routes)
         path = random_path(rng, route, existing_ids) + rng.choice(QUERIES)
         body = None if route.method in {"GET", "DELETE"} else random_body(rng, route, values)
-        reply = site.call(route.method, path, body, who="admin")
+        reply = harness.call(route.method, path, body, who="admin")
         assert reply.status < 500 or reply.status == 501, (route.method, path, body)

@@ -21,123 +21,127 @@ from tests.unit.blockd.volume_requests import attach, create_group, status
 from volume.contract import Fenced, VolumeInfo
 
 
-def attach_to_host(site: BlockStorageHarness, volume: str, host: str) -> dict:
+def attach_to_host(harness: BlockStorageHarness, volume: str, host: str) -> dict:
     """Create and complete an attachment of a volume to a host."""
-    attachment = attach(site, volume, connector={"host": host})
+    attachment = attach(harness, volume, connector={"host": host})
     assert (
-        site.call("POST", f"/attachments/{attachment['id']}/action", {"os-complete": None}).status
+        harness.call(
+            "POST", f"/attachments/{attachment['id']}/action", {"os-complete": None}
+        ).status
         == 204
     )
     return attachment
 
 
-def test_volume_is_served_by_the_attaching_node(site: BlockStorageHarness) -> None:
+def test_volume_is_served_by_the_attaching_node(harness: BlockStorageHarness) -> None:
     """For a host outside the cluster, the API's node serves it. Flushes go to the serving node."""
-    beta = site.nodes.add("beta")
-    local_volume, remote_volume = (site.make("volume", size=1)["id"] for _ in range(2))
-    attachment = attach_to_host(site, remote_volume, "beta")
+    beta = harness.nodes.add("beta")
+    local_volume, remote_volume = (harness.create("volume", size=1)["id"] for _ in range(2))
+    attachment = attach_to_host(harness, remote_volume, "beta")
     assert attachment["connection_info"]["node"] == "beta"
     assert set(beta.open_exports) == {attachment["id"]}
-    assert attach_to_host(site, local_volume, "a laptop")["connection_info"]["node"] == "node1"
-    site.call("POST", "/snapshots", {"snapshot": {"volume_id": remote_volume, "force": True}})
-    assert (beta.flushed, site.exports.flushed) == ([remote_volume], [])
-    site.admin("DELETE", f"/attachments/{attachment['id']}")
-    assert (beta.open_exports, status(site, remote_volume)) == ({}, "available")
+    assert attach_to_host(harness, local_volume, "a laptop")["connection_info"]["node"] == "node1"
+    harness.call("POST", "/snapshots", {"snapshot": {"volume_id": remote_volume, "force": True}})
+    assert (beta.flushed, harness.exports.flushed) == ([remote_volume], [])
+    harness.admin("DELETE", f"/attachments/{attachment['id']}")
+    assert (beta.open_exports, status(harness, remote_volume)) == ({}, "available")
 
 
-def test_all_attachments_of_a_volume_share_a_node(site: BlockStorageHarness) -> None:
+def test_all_attachments_of_a_volume_share_a_node(harness: BlockStorageHarness) -> None:
     """A volume has one writer.
 
     External hosts connect over the network, and guests on another node use that node's relay
     socket.
     """
-    beta = site.nodes.add("beta")
+    beta = harness.nodes.add("beta")
     volume_type = {"name": "shared", "extra_specs": {"multiattach": "<is> True"}}
-    site.admin("POST", "/types", {"volume_type": volume_type})
-    volume = site.make("volume", size=1, volume_type="shared")["id"]
+    harness.admin("POST", "/types", {"volume_type": volume_type})
+    volume = harness.create("volume", size=1, volume_type="shared")["id"]
     for host in ("beta", "a laptop"):
-        assert attach_to_host(site, volume, host)["connection_info"]["node"] == "beta"
+        assert attach_to_host(harness, volume, host)["connection_info"]["node"] == "beta"
     assert len(beta.open_exports) == 2
-    attachment = attach_to_host(site, volume, "node1")
+    attachment = attach_to_host(harness, volume, "node1")
     connection_info = attachment["connection_info"]
     assert (connection_info["node"], connection_info["via"], connection_info["unix_socket"]) == (
         "beta",
         "node1",
         "/run/relay.sock",
     )
-    assert site.exports.relays == {attachment["id"]}
-    site.admin("DELETE", f"/attachments/{attachment['id']}")
-    assert (site.exports.relays, len(beta.open_exports)) == (set(), 2)
+    assert harness.exports.relays == {attachment["id"]}
+    harness.admin("DELETE", f"/attachments/{attachment['id']}")
+    assert (harness.exports.relays, len(beta.open_exports)) == (set(), 2)
 
 
 @pytest.mark.parametrize("gone", ["dead", "removed"])
-def test_detach_fences_a_dead_node(site: BlockStorageHarness, gone: str) -> None:
+def test_detach_fences_a_dead_node(harness: BlockStorageHarness, gone: str) -> None:
     """Detaching does not wait for the node, and its open disk can no longer write."""
-    beta = site.nodes.add("beta")
-    volume = site.make("volume", size=1)["id"]
-    attachment = attach_to_host(site, volume, "beta")
-    stale_disk = asyncio.run(site.volumes.attach(volume, "node beta"))
+    beta = harness.nodes.add("beta")
+    volume = harness.create("volume", size=1)["id"]
+    attachment = attach_to_host(harness, volume, "beta")
+    stale_disk = asyncio.run(harness.volumes.attach(volume, "node beta"))
     if gone == "dead":
         beta.down = True
     else:
-        del site.nodes.all["beta"]
-    assert site.admin("DELETE", f"/attachments/{attachment['id']}").status == 200
-    assert status(site, volume) == "available"
+        del harness.nodes.all["beta"]
+    assert harness.admin("DELETE", f"/attachments/{attachment['id']}").status == 200
+    assert status(harness, volume) == "available"
     with pytest.raises(Fenced):
         asyncio.run(stale_disk.write(0, bytes(4096), durable=True))
 
 
 def test_multiattach_volume_fails_over_when_its_node_dies(
-    site: BlockStorageHarness,
+    harness: BlockStorageHarness,
 ) -> None:
     """Closing one export marks both as lost, and reopening uses a live node."""
-    beta = site.nodes.add("beta")
+    beta = harness.nodes.add("beta")
     volume_type = {"name": "shared", "extra_specs": {"multiattach": "<is> True"}}
-    site.admin("POST", "/types", {"volume_type": volume_type})
-    volume = site.make("volume", size=1, volume_type="shared")["id"]
-    first, second = (attach_to_host(site, volume, host) for host in ("beta", "node1"))
+    harness.admin("POST", "/types", {"volume_type": volume_type})
+    volume = harness.create("volume", size=1, volume_type="shared")["id"]
+    first, second = (attach_to_host(harness, volume, host) for host in ("beta", "node1"))
     assert second["connection_info"]["via"] == "node1"
     beta.down = True
-    api = VolumeAPI(site.service)
+    api = VolumeAPI(harness.service)
 
     async def lost() -> set[str]:
-        async with site.database.read() as db:
+        async with harness.database.read() as db:
             return await api.attachments_without_export(db, [first["id"], second["id"]])
 
-    assert site.run(lost()) == set()
-    site.run(api.close_export(first["id"]))
-    assert site.run(lost()) == {first["id"], second["id"]}
+    assert harness.run(lost()) == set()
+    harness.run(api.close_export(first["id"]))
+    assert harness.run(lost()) == {first["id"], second["id"]}
     for attachment in (first, second):
-        opened = site.run(api.open_export(attachment["id"], "node1", "vdb"))
+        opened = harness.run(api.open_export(attachment["id"], "node1", "vdb"))
         assert opened["connection"]["data"]["node"] == "node1"
 
 
 @pytest.mark.parametrize("operation", ["open", "close"])
 @pytest.mark.parametrize("pause", ["before", "after"])
 def test_paused_api_process_does_not_fence_the_new_writer(
-    site: BlockStorageHarness, monkeypatch: pytest.MonkeyPatch, operation: str, pause: str
+    harness: BlockStorageHarness, monkeypatch: pytest.MonkeyPatch, operation: str, pause: str
 ) -> None:
     """Another process moves the volume while this one is paused around its read of the writer."""
-    beta = site.nodes.add("beta")
-    volume = site.make("volume", size=1)["id"]
-    old_id, api = attach_to_host(site, volume, "beta")["id"], VolumeAPI(site.service)
-    describe = site.service.volumes.describe
+    beta = harness.nodes.add("beta")
+    volume = harness.create("volume", size=1)["id"]
+    old_id, api = attach_to_host(harness, volume, "beta")["id"], VolumeAPI(harness.service)
+    describe = harness.service.volumes.describe
 
     async def describe_and_move(volume_id: str) -> VolumeInfo:
         monkeypatch.undo()
         earlier, beta.down = await describe(volume_id), True
         await api.close_export(old_id)
-        async with site.database.write() as db:
+        async with harness.database.write() as db:
             new_id = await api.attachment_replace(db, old_id)
         await api.open_export(new_id, "node1", "vda")
         beta.down = False
         return earlier if pause == "after" else await describe(volume_id)
 
-    monkeypatch.setattr(site.service.volumes, "describe", describe_and_move)
+    monkeypatch.setattr(harness.service.volumes, "describe", describe_and_move)
     beta.down = operation == "close"
     with contextlib.suppress(NotFound):
-        site.run(api.close_export(old_id) if beta.down else api.open_export(old_id, "beta", "vda"))
-    assert site.run(describe(volume)).owner == "node node1"
+        harness.run(
+            api.close_export(old_id) if beta.down else api.open_export(old_id, "beta", "vda")
+        )
+    assert harness.run(describe(volume)).owner == "node node1"
 
 
 def test_call_to_a_hung_node_fails_although_its_connection_stays_open(
@@ -165,34 +169,34 @@ def test_call_to_a_hung_node_fails_although_its_connection_stays_open(
     asyncio.run(call())
 
 
-def test_group_snapshot_across_nodes_is_consistent(site: BlockStorageHarness) -> None:
+def test_group_snapshot_across_nodes_is_consistent(harness: BlockStorageHarness) -> None:
     """All nodes hold their writes. If a hold expires early, the snapshot is retaken."""
-    beta = site.nodes.add("beta")
-    group, (first, second) = create_group(site, 2)
-    attach_to_host(site, first, "node1")
-    attach_to_host(site, second, "beta")
+    beta = harness.nodes.add("beta")
+    group, (first, second) = create_group(harness, 2)
+    attach_to_host(harness, first, "node1")
+    attach_to_host(harness, second, "beta")
     beta.hold_expired = True
-    reply = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
-    site.env.advance(5)
-    site.run_until_idle()
-    assert site.status("group_snapshot", reply.body["group_snapshot"]["id"]) == "available"
-    assert (site.exports.cuts, beta.cuts) == ([(first,)] * 2, [(second,)] * 2)
-    assert site.exports.held == beta.held == []
+    reply = harness.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
+    harness.env.advance(5)
+    harness.run_until_idle()
+    assert harness.status("group_snapshot", reply.body["group_snapshot"]["id"]) == "available"
+    assert (harness.exports.cuts, beta.cuts) == ([(first,)] * 2, [(second,)] * 2)
+    assert harness.exports.held == beta.held == []
 
 
-def test_leftover_export_without_attachment_is_closed(site: BlockStorageHarness) -> None:
+def test_leftover_export_without_attachment_is_closed(harness: BlockStorageHarness) -> None:
     """A delayed open request left the export behind.
 
     Exports with an attachment or a client stay open.
     """
-    beta = site.nodes.add("beta")
-    volumes = [site.make("volume", size=1)["id"] for _ in range(3)]
-    attachment_id = attach_to_host(site, volumes[0], "beta")["id"]
+    beta = harness.nodes.add("beta")
+    volumes = [harness.create("volume", size=1)["id"] for _ in range(3)]
+    attachment_id = attach_to_host(harness, volumes[0], "beta")["id"]
     for name, volume in (("late", volumes[1]), ("of a guest", volumes[2])):
-        site.run(beta.open(volume, name, read_only=False, limits=Limits(), after=""))
+        harness.run(beta.open(volume, name, read_only=False, limits=Limits(), after=""))
     beta.clients["of a guest"] = 1
-    leftovers = site.run(close_stale(site.service, {}))
+    leftovers = harness.run(close_stale(harness.service, {}))
     assert leftovers == {"node1": set(), "beta": {"late"}}
     assert len(beta.open_exports) == 3
-    site.run(close_stale(site.service, leftovers))
+    harness.run(close_stale(harness.service, leftovers))
     assert set(beta.open_exports) == {attachment_id, "of a guest"}

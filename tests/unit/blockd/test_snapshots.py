@@ -10,31 +10,33 @@ from tests.support.block_harness import BlockStorageHarness
 from tests.unit.blockd.volume_requests import create_group
 
 
-def test_snapshot_create_update_and_delete(site: BlockStorageHarness) -> None:
+def test_snapshot_create_update_and_delete(harness: BlockStorageHarness) -> None:
     """Details include the progress, and deletion removes the stored snapshot."""
-    row = site.make("volume", size=1)
-    snapshot = site.make("snapshot", volume_id=row["id"], name="first", metadata={"a": "b"})
+    row = harness.create("volume", size=1)
+    snapshot = harness.create("snapshot", volume_id=row["id"], name="first", metadata={"a": "b"})
     assert snapshot["status"] == "available"
     assert snapshot["os-extended-snapshot-attributes:progress"] == "100%"
-    changed = site.call("PUT", f"/snapshots/{snapshot['id']}", {"snapshot": {"name": "second"}})
+    changed = harness.call("PUT", f"/snapshots/{snapshot['id']}", {"snapshot": {"name": "second"}})
     assert changed.body["snapshot"]["name"] == "second"
-    assert site.call("GET", "/snapshots?name=second").body["snapshots"][0]["id"] == snapshot["id"]
-    assert site.call("DELETE", f"/snapshots/{snapshot['id']}").status == 202
-    assert site.status("snapshot", snapshot["id"]) == "gone"
-    assert site.run(site.volumes.describe(row["id"])).snapshots == ()
+    assert (
+        harness.call("GET", "/snapshots?name=second").body["snapshots"][0]["id"] == snapshot["id"]
+    )
+    assert harness.call("DELETE", f"/snapshots/{snapshot['id']}").status == 202
+    assert harness.status("snapshot", snapshot["id"]) == "gone"
+    assert harness.run(harness.volumes.describe(row["id"])).snapshots == ()
 
 
-def test_attached_volume_is_flushed_before_snapshot(site: BlockStorageHarness) -> None:
+def test_attached_volume_is_flushed_before_snapshot(harness: BlockStorageHarness) -> None:
     """Before microversion 3.66 this needs `force`. A detached volume needs no daemon."""
-    row = site.make("volume", size=1)
-    site.make("snapshot", volume_id=row["id"])
-    assert site.exports.flushed == []
+    row = harness.create("volume", size=1)
+    harness.create("snapshot", volume_id=row["id"])
+    assert harness.exports.flushed == []
     attach_args = {"instance_uuid": row["id"], "mountpoint": "/dev/vdb"}
-    site.call("POST", f"/volumes/{row['id']}/action", {"os-attach": attach_args})
+    harness.call("POST", f"/volumes/{row['id']}/action", {"os-attach": attach_args})
     body = {"snapshot": {"volume_id": row["id"]}}
-    assert site.call("POST", "/snapshots", body, version="3.65").status == 400
-    assert site.call("POST", "/snapshots", body).status == 202
-    assert site.exports.flushed == [row["id"]]
+    assert harness.call("POST", "/snapshots", body, version="3.65").status == 400
+    assert harness.call("POST", "/snapshots", body).status == 202
+    assert harness.exports.flushed == [row["id"]]
 
 
 @pytest.mark.parametrize(
@@ -48,69 +50,71 @@ def test_attached_volume_is_flushed_before_snapshot(site: BlockStorageHarness) -
     ],
 )
 def test_invalid_snapshot_request_is_rejected(
-    site: BlockStorageHarness, given: object, status: int
+    harness: BlockStorageHarness, given: object, status: int
 ) -> None:
     """An invalid body gives 400, and a missing volume gives 404."""
-    assert site.call("POST", "/snapshots", {"snapshot": given}).status == status
+    assert harness.call("POST", "/snapshots", {"snapshot": given}).status == status
 
 
-def test_update_snapshot_status_validates_state_and_progress(site: BlockStorageHarness) -> None:
+def test_update_snapshot_status_validates_state_and_progress(harness: BlockStorageHarness) -> None:
     """The status can only be updated from `creating`, and progress must be valid."""
-    row = site.make("volume", size=1)
-    snapshot = site.make("snapshot", volume_id=row["id"])
+    row = harness.create("volume", size=1)
+    snapshot = harness.create("snapshot", volume_id=row["id"])
     action = f"/snapshots/{snapshot['id']}/action"
     report = {"os-update_snapshot_status": {"status": "error"}}
-    assert site.call("POST", action, report).status == 400
-    assert site.admin("POST", action, {"os-reset_status": {"status": "creating"}}).status == 202
+    assert harness.call("POST", action, report).status == 400
+    assert harness.admin("POST", action, {"os-reset_status": {"status": "creating"}}).status == 202
     invalid = {"os-update_snapshot_status": {"status": "available", "progress": "lots"}}
-    assert site.call("POST", action, invalid).status == 400
+    assert harness.call("POST", action, invalid).status == 400
     valid = {"os-update_snapshot_status": {"status": "available", "progress": "80%"}}
-    assert site.call("POST", action, valid).status == 202
+    assert harness.call("POST", action, valid).status == 202
     assert (
-        site.call("GET", f"/snapshots/{snapshot['id']}").body["snapshot"]["status"] == "available"
+        harness.call("GET", f"/snapshots/{snapshot['id']}").body["snapshot"]["status"]
+        == "available"
     )
 
 
-def test_unmanaged_volumes_and_snapshots_can_be_managed_again(site: BlockStorageHarness) -> None:
+def test_unmanaged_volumes_and_snapshots_can_be_managed_again(harness: BlockStorageHarness) -> None:
     """Only administrators can manage them, by backend name, and the data is kept."""
-    row = site.make("volume", size=1, who="admin")
-    site.write(row["id"], 0, b"kept")
-    snapshot = site.make("snapshot", volume_id=row["id"], who="admin")
+    row = harness.create("volume", size=1, who="admin")
+    harness.write(row["id"], 0, b"kept")
+    snapshot = harness.create("snapshot", volume_id=row["id"], who="admin")
     assert (
-        site.admin("POST", f"/snapshots/{snapshot['id']}/action", {"os-unmanage": {}}).status == 202
+        harness.admin("POST", f"/snapshots/{snapshot['id']}/action", {"os-unmanage": {}}).status
+        == 202
     )
     body = {"volume_id": row["id"], "ref": {"source-name": f"snapshot-{snapshot['id']}"}}
-    reply = site.admin("POST", "/manageable_snapshots", {"snapshot": body})
+    reply = harness.admin("POST", "/manageable_snapshots", {"snapshot": body})
     assert reply.status == 202
     managed_snapshot_id = reply.body["snapshot"]["id"]
-    assert site.admin("DELETE", f"/snapshots/{managed_snapshot_id}").status == 202
-    assert site.admin("POST", f"/volumes/{row['id']}/action", {"os-unmanage": {}}).status == 202
-    assert site.status("volume", row["id"]) == "gone"
+    assert harness.admin("DELETE", f"/snapshots/{managed_snapshot_id}").status == 202
+    assert harness.admin("POST", f"/volumes/{row['id']}/action", {"os-unmanage": {}}).status == 202
+    assert harness.status("volume", row["id"]) == "gone"
     # The source name is either Cinder's backend name or the bare ID.
     manage_request = {
         "host": "node1@ringstack#ringstack",
         "ref": {"source-name": f"volume-{row['id']}"},
     }
-    assert site.call("POST", "/manageable_volumes", {"volume": manage_request}).status == 403
+    assert harness.call("POST", "/manageable_volumes", {"volume": manage_request}).status == 403
     unknown_source = {**manage_request, "ref": {"source-name": "somebody-elses"}}
-    assert site.admin("POST", "/manageable_volumes", {"volume": unknown_source}).status == 400
-    reply = site.admin("POST", "/manageable_volumes", {"volume": manage_request})
+    assert harness.admin("POST", "/manageable_volumes", {"volume": unknown_source}).status == 400
+    reply = harness.admin("POST", "/manageable_volumes", {"volume": manage_request})
     assert reply.status == 202
     managed_id = reply.body["volume"]["id"]
-    assert site.status("volume", managed_id) == "available"
-    site.write(row["id"], 4, b"more")
-    assert site.read(row["id"], 0, 8) == b"keptmore"
-    listed = site.admin("GET", "/manageable_volumes?host=node1").body["manageable-volumes"]
+    assert harness.status("volume", managed_id) == "available"
+    harness.write(row["id"], 4, b"more")
+    assert harness.read(row["id"], 0, 8) == b"keptmore"
+    listed = harness.admin("GET", "/manageable_volumes?host=node1").body["manageable-volumes"]
     assert [entry["safe_to_manage"] for entry in listed] == [False]
 
 
-def test_manageable_volumes_are_paginated(site: BlockStorageHarness) -> None:
+def test_manageable_volumes_are_paginated(harness: BlockStorageHarness) -> None:
     """The list can be sorted, and the marker is the last reference returned."""
-    sizes = {site.make("volume", size=size)["id"]: size for size in (3, 1, 2)}
+    sizes = {harness.create("volume", size=size)["id"]: size for size in (3, 1, 2)}
 
     def page(query: str) -> list[str]:
         path = f"/manageable_volumes?host=node1&{query}"
-        entries = site.admin("GET", path).body["manageable-volumes"]
+        entries = harness.admin("GET", path).body["manageable-volumes"]
         return [entry["reference"]["source-name"] for entry in entries]
 
     largest, middle, smallest = sorted(sizes, key=lambda name: -sizes[name])
@@ -119,79 +123,81 @@ def test_manageable_volumes_are_paginated(site: BlockStorageHarness) -> None:
     marker = quote(str({"source-name": middle}))
     assert page(f"sort=size:asc&limit=2&marker={marker}") == [largest]
     for query in ("sort=colour", "marker=gone"):
-        assert site.admin("GET", f"/manageable_volumes?host=node1&{query}").status == 400
+        assert harness.admin("GET", f"/manageable_volumes?host=node1&{query}").status == 400
 
 
-def test_group_snapshot_is_consistent_and_can_be_cloned(site: BlockStorageHarness) -> None:
+def test_group_snapshot_is_consistent_and_can_be_cloned(harness: BlockStorageHarness) -> None:
     """The daemon snapshots the volumes together, and the new group gets new volumes."""
-    group, names = create_group(site, 2)
+    group, names = create_group(harness, 2)
     for name in names:
-        site.write(name, 0, name.encode())
+        harness.write(name, 0, name.encode())
     attach_args = {"instance_uuid": names[0], "mountpoint": "/dev/vdb"}
-    site.call("POST", f"/volumes/{names[0]}/action", {"os-attach": attach_args})
-    reply = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
+    harness.call("POST", f"/volumes/{names[0]}/action", {"os-attach": attach_args})
+    reply = harness.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
     assert reply.status == 202
     snapshot = reply.body["group_snapshot"]["id"]
-    assert sorted(site.exports.cuts[0]) == sorted(names)
-    assert site.status("group_snapshot", snapshot) == "available"
-    assert site.call("DELETE", f"/volumes/{names[1]}").status == 400
+    assert sorted(harness.exports.cuts[0]) == sorted(names)
+    assert harness.status("group_snapshot", snapshot) == "available"
+    assert harness.call("DELETE", f"/volumes/{names[1]}").status == 400
     copied = {"create-from-src": {"group_snapshot_id": snapshot, "name": "copy"}}
-    copy = site.call("POST", "/groups/action", copied).body["group"]["id"]
-    site.env.advance(5)
-    site.run_until_idle()
-    group_body = site.call("GET", f"/groups/{copy}?list_volume=true").body["group"]
+    copy = harness.call("POST", "/groups/action", copied).body["group"]["id"]
+    harness.env.advance(5)
+    harness.run_until_idle()
+    group_body = harness.call("GET", f"/groups/{copy}?list_volume=true").body["group"]
     assert group_body["status"] == "available"
-    assert {site.read(volume_id, 0, 36).decode() for volume_id in group_body["volumes"]} == set(
+    assert {harness.read(volume_id, 0, 36).decode() for volume_id in group_body["volumes"]} == set(
         names
     )
     delete = {"delete": {"delete-volumes": True}}
     # The group still has a snapshot.
-    assert site.call("POST", f"/groups/{group}/action", delete).status == 400
-    assert site.call("DELETE", f"/group_snapshots/{snapshot}").status == 202
-    assert site.status("group_snapshot", snapshot) == "gone"
-    assert site.call("GET", "/snapshots").body["snapshots"] == []
-    assert site.call("POST", f"/groups/{copy}/action", delete).status == 202
-    assert site.status("group", copy) == "gone"
+    assert harness.call("POST", f"/groups/{group}/action", delete).status == 400
+    assert harness.call("DELETE", f"/group_snapshots/{snapshot}").status == 202
+    assert harness.status("group_snapshot", snapshot) == "gone"
+    assert harness.call("GET", "/snapshots").body["snapshots"] == []
+    assert harness.call("POST", f"/groups/{copy}/action", delete).status == 202
+    assert harness.status("group", copy) == "gone"
 
 
 def test_failed_group_snapshot_leaves_no_volume_snapshots(
-    site: BlockStorageHarness,
+    harness: BlockStorageHarness,
 ) -> None:
     """Snapshots taken before another volume failed are removed with it."""
-    group, names = create_group(site, 2)
-    site.run(site.volumes.delete(names[1]))
-    reply = site.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
+    group, names = create_group(harness, 2)
+    harness.run(harness.volumes.delete(names[1]))
+    reply = harness.call("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
     snapshot = reply.body["group_snapshot"]["id"]
-    assert site.status("group_snapshot", snapshot) == "error"
-    assert site.call("DELETE", f"/group_snapshots/{snapshot}").status == 202
-    assert site.status("group_snapshot", snapshot) == "gone"
-    assert site.run(site.volumes.describe(names[0])).snapshots == ()
+    assert harness.status("group_snapshot", snapshot) == "error"
+    assert harness.call("DELETE", f"/group_snapshots/{snapshot}").status == 202
+    assert harness.status("group_snapshot", snapshot) == "gone"
+    assert harness.run(harness.volumes.describe(names[0])).snapshots == ()
 
 
-def test_volumes_can_be_added_to_and_removed_from_groups(site: BlockStorageHarness) -> None:
+def test_volumes_can_be_added_to_and_removed_from_groups(harness: BlockStorageHarness) -> None:
     """A volume can belong to only one group at a time."""
-    group, names = create_group(site, 1)
-    ungrouped = site.make("volume", size=1)["id"]
+    group, names = create_group(harness, 1)
+    ungrouped = harness.create("volume", size=1)["id"]
     change = {"group": {"add_volumes": ungrouped, "remove_volumes": names[0]}}
-    assert site.call("PUT", f"/groups/{group}", change).status == 202
-    group_body = site.call("GET", f"/groups/{group}?list_volume=true").body["group"]
+    assert harness.call("PUT", f"/groups/{group}", change).status == 202
+    group_body = harness.call("GET", f"/groups/{group}?list_volume=true").body["group"]
     assert group_body["volumes"] == [ungrouped]
-    other, _ = create_group(site, 0)
+    other, _ = create_group(harness, 0)
     already_grouped = {"group": {"add_volumes": ungrouped}}
-    assert site.call("PUT", f"/groups/{other}", already_grouped).status == 400
+    assert harness.call("PUT", f"/groups/{other}", already_grouped).status == 400
     unknown = {"group": {"add_volumes": "none"}}
-    assert site.call("PUT", f"/groups/{other}", unknown).status == 404
+    assert harness.call("PUT", f"/groups/{other}", unknown).status == 404
 
 
-def test_manage_applies_the_bootable_flag(site: BlockStorageHarness) -> None:
+def test_manage_applies_the_bootable_flag(harness: BlockStorageHarness) -> None:
     """The flag may be a string. If it is absent or null, the volume keeps its previous value."""
-    volume_id = site.make("volume", size=1)["id"]
+    volume_id = harness.create("volume", size=1)["id"]
     cases = (("false", "false"), ("true", "true"), (..., "true"), (None, "true"), (False, "false"))
     for flag, expected in cases:
-        assert site.admin("POST", f"/volumes/{volume_id}/action", {"os-unmanage": {}}).status == 202
-        assert site.status("volume", volume_id) == "gone"
+        assert (
+            harness.admin("POST", f"/volumes/{volume_id}/action", {"os-unmanage": {}}).status == 202
+        )
+        assert harness.status("volume", volume_id) == "gone"
         fields = {"host": "node1@ringstack#ringstack", "ref": {"source-name": volume_id}}
         body = {"volume": fields if flag is ... else {**fields, "bootable": flag}}
-        volume = site.admin("POST", "/manageable_volumes", body).body["volume"]
+        volume = harness.admin("POST", "/manageable_volumes", body).body["volume"]
         assert volume["bootable"] == expected
         volume_id = volume["id"]

@@ -86,31 +86,31 @@ def test_reused_volume_name_resolves_to_the_new_volume(tmp_path: Path) -> None:
         api_port=0,
     )
     keyring.create(installation.keys, RealEnv())
-    site = BlockStorageHarness(tmp_path)
-    site.keyring = keyring.Keyring(installation.keys)
-    site.keyring.load()
-    calls = ServiceCalls(site.app.handle)
+    harness = BlockStorageHarness(tmp_path)
+    harness.keyring = keyring.Keyring(installation.keys)
+    harness.keyring.load()
+    calls = ServiceCalls(harness.app.handle)
     server = FrameServer(RealEnv(), installation.secrets().cluster_key, calls.handle)
-    site.run(server.listen(installation.api_socket))
+    harness.run(server.listen(installation.api_socket))
 
     def attach(name: str) -> LocalAttachment:
         work = partial(
             ensure_attachment, installation, name, read_only=False, snapshot=None, at=None
         )
-        attached: LocalAttachment = site.run(site.loop.run_in_executor(None, work))
+        attached: LocalAttachment = harness.run(harness.loop.run_in_executor(None, work))
         return attached
 
     try:
-        old = site.make("volume", name="data", size=1)["id"]
+        old = harness.create("volume", name="data", size=1)["id"]
         first = attach("data")
-        site.call("PUT", f"/volumes/{old}", {"volume": {"name": "before"}})
-        new = site.make("volume", name="data", size=1)["id"]
+        harness.call("PUT", f"/volumes/{old}", {"volume": {"name": "before"}})
+        new = harness.create("volume", name="data", size=1)["id"]
         assert attach(old).attachment_id == first.attachment_id
         assert (first.volume_id, attach("data").volume_id) == (old, new)
-        assert site.status("volume", new) == "in-use"
+        assert harness.status("volume", new) == "in-use"
     finally:
         server.close()
-        site.close()
+        harness.close()
 
 
 @pytest.mark.skipif(not os.access("/dev/loop-control", os.W_OK), reason="needs loop devices")

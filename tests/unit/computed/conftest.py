@@ -11,7 +11,7 @@ from tests.support.compute_harness import ComputeHarness
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])
-def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ComputeHarness]:
+def harness(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ComputeHarness]:
     """Yield a service with two hosts, on SQLite and on PostgreSQL."""
     url = ""
     if request.param == "postgresql":
@@ -22,7 +22,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ComputeHarn
 
 
 @pytest.fixture
-def small(tmp_path: Path) -> Iterator[ComputeHarness]:
+def sqlite_harness(tmp_path: Path) -> Iterator[ComputeHarness]:
     """Yield a service on SQLite only, for database-independent tests."""
     harness = ComputeHarness(tmp_path)
     yield harness
@@ -30,7 +30,7 @@ def small(tmp_path: Path) -> Iterator[ComputeHarness]:
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ComputeHarness]:
+def shared_harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ComputeHarness]:
     """Yield one service per module, for tests that leave no state behind."""
     harness = ComputeHarness(tmp_path_factory.mktemp("compute"))
     yield harness

@@ -10,13 +10,13 @@ STEPS_MAX = 40
 
 
 def crash_at_each_step(
-    site: ComputeHarness, begin: Callable[[], str], check: Callable[[str], None]
+    harness: ComputeHarness, begin: Callable[[], str], check: Callable[[str], None]
 ) -> int:
     """Crash at each step in turn, recover and check; return the number of steps."""
     for step in range(1, STEPS_MAX):
         server_id = begin()
-        crashed = site.die_at(step)
-        site.run_until_idle()
+        crashed = harness.die_at(step)
+        harness.run_until_idle()
         check(server_id)
         if not crashed:
             return step - 1

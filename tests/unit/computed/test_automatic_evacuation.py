@@ -12,7 +12,7 @@ from core.settings.compute import ComputeSettings
 from core.settings.log import LogSettings
 from sim.plane.remote import FakeCluster
 from tests.support.compute_harness import PROJECTS, ComputeHarness
-from tests.support.migration_site import MigrationSite
+from tests.support.migration_harness import MigrationHarness
 
 HOST = "OS-EXT-SRV-ATTR:host"
 STEP_S = 10
@@ -21,43 +21,45 @@ STEP_S = 10
 class Failure:
     """Two API processes that watch a three-node cloud, in which the host `dead` fails."""
 
-    def __init__(self, site: ComputeHarness, dead: str = "host1") -> None:
-        self.site, self.dead = site, dead
+    def __init__(self, harness: ComputeHarness, dead: str = "host1") -> None:
+        self.harness, self.dead = harness, dead
         self.unreachable = {dead}
         nodes = FakeCluster(["node1", "host1", "host2"], self.unreachable)
         settings = ComputeSettings(evacuate_after_s=20, evacuate_after_shutdown_s=60)
-        self.monitors = [EvacuationMonitor(site.service, nodes, settings) for _ in range(2)]
+        self.monitors = [EvacuationMonitor(harness.service, nodes, settings) for _ in range(2)]
 
     def set_status(self, host: str, status: str) -> None:
-        [service] = self.site.admin("GET", f"/os-services?host={host}").body["services"]
-        self.site.admin("PUT", f"/os-services/{service['id']}", {"status": status})
+        [service] = self.harness.admin("GET", f"/os-services?host={host}").body["services"]
+        self.harness.admin("PUT", f"/os-services/{service['id']}", {"status": status})
 
     def boot(self, value: str = "True", **attributes: object) -> str:
-        return str(self.site.boot(metadata={"HA_Enabled": value}, **attributes)["id"])
+        return str(self.harness.boot(metadata={"HA_Enabled": value}, **attributes)["id"])
 
     def wait(self, seconds: int) -> dict[str, float]:
         """Let time pass while a host is silent, and return the blocked servers by reason."""
-        self.site.apis[self.dead].down = True
+        self.harness.apis[self.dead].down = True
         for _ in range(seconds // STEP_S):
-            self.site.env.advance(STEP_S)
-            self.site.report("host2" if self.dead == "host1" else "host1")
+            self.harness.env.advance(STEP_S)
+            self.harness.report("host2" if self.dead == "host1" else "host1")
             for monitor in self.monitors:
-                self.site.run(monitor.run_once(STEP_S))
+                self.harness.run(monitor.run_once(STEP_S))
         samples = self.monitors[0].collect()
         return {s.labels["reason"]: s.value for s in samples if s.labels and s.value}
 
     def hosts_of(self, *server_ids: str) -> list[str]:
-        return [self.site.show(server_id)[HOST] for server_id in server_ids]
+        return [self.harness.show(server_id)[HOST] for server_id in server_ids]
 
 
-def test_opted_in_servers_move_once_every_obstacle_is_gone(small: ComputeHarness) -> None:
-    failure = Failure(small)
+def test_opted_in_servers_move_once_every_obstacle_is_gone(sqlite_harness: ComputeHarness) -> None:
+    failure = Failure(sqlite_harness)
     failure.set_status("host2", "disabled")
     group = {"server_group": {"name": "g", "policy": "affinity"}}
-    hints = {"group": small.call("POST", "/os-server-groups", group).body["server_group"]["id"]}
+    hints = {
+        "group": sqlite_harness.call("POST", "/os-server-groups", group).body["server_group"]["id"]
+    }
     running, stopped = failure.boot(hints=hints), failure.boot("yes", hints=hints)
     other = failure.boot("False")
-    small.act(stopped, "os-stop")
+    sqlite_harness.act(stopped, "os-stop")
     assert failure.wait(20) == {}
     assert failure.wait(10) == {"no_valid_host": 2}
     failure.set_status("host2", "enabled")
@@ -71,48 +73,56 @@ def test_opted_in_servers_move_once_every_obstacle_is_gone(small: ComputeHarness
     assert failure.hosts_of(running, stopped) == ["host1", "host1"]
 
     failure.unreachable.remove("host2")
-    AUDIT.open(small.directory / "audit", LogSettings())
+    AUDIT.open(sqlite_harness.directory / "audit", LogSettings())
     try:
         assert failure.wait(10) == {}
     finally:
         AUDIT.open(None, LogSettings())
-    small.run_until_idle()
+    sqlite_harness.run_until_idle()
     assert failure.hosts_of(running, stopped, other) == ["host2", "host2", "host1"]
-    assert (small.status(running), small.status(stopped)) == ("ACTIVE", "SHUTOFF")
-    assert small.fakes["host2"].machines[stopped].boots == 0
-    actions = small.call("GET", f"/servers/{running}/os-instance-actions").body["instanceActions"]
+    assert (sqlite_harness.status(running), sqlite_harness.status(stopped)) == ("ACTIVE", "SHUTOFF")
+    assert sqlite_harness.fakes["host2"].machines[stopped].boots == 0
+    actions = sqlite_harness.call("GET", f"/servers/{running}/os-instance-actions").body[
+        "instanceActions"
+    ]
     assert [action["action"] for action in actions] == ["evacuate", "create"]
-    [log] = (small.directory / "audit").glob("changes*")
+    [log] = (sqlite_harness.directory / "audit").glob("changes*")
     event, _ = map(json.loads, log.read_text().splitlines())
     assert (event["action"], event["project_id"]) == ("evacuate", PROJECTS["demo"])
     assert (event["request_id"], event["source_host"]) == (actions[0]["request_id"], "host1")
 
 
-def test_clean_shutdown_and_busy_server_delay_the_evacuation(small: ComputeHarness) -> None:
-    failure = Failure(small)
+def test_clean_shutdown_and_busy_server_delay_the_evacuation(
+    sqlite_harness: ComputeHarness,
+) -> None:
+    failure = Failure(sqlite_harness)
     failure.set_status("host2", "disabled")
     server = failure.boot()
     failure.set_status("host2", "enabled")
-    shutdown = small.call("POST", "/host/host1/shutdown", who="service", prefix="/compute")
+    shutdown = sqlite_harness.call("POST", "/host/host1/shutdown", who="service", prefix="/compute")
     assert shutdown.status == 204
-    small.call("POST", f"/servers/{server}/action", {"reboot": {"type": "HARD"}})
-    small.run(small.worker._claim())  # The first attempt is lost with its process.
-    small.restart_workers()
+    sqlite_harness.call("POST", f"/servers/{server}/action", {"reboot": {"type": "HARD"}})
+    sqlite_harness.run(
+        sqlite_harness.worker._claim()
+    )  # The first attempt is lost with its process.
+    sqlite_harness.restart_workers()
     assert failure.wait(60) == {}
     assert failure.wait(10) == {"server_busy": 1}
-    small.run(small.worker.run_until_idle())  # The reboot fails at its earlier deadline.
+    sqlite_harness.run(
+        sqlite_harness.worker.run_until_idle()
+    )  # The reboot fails at its earlier deadline.
     assert failure.wait(10) == {}
-    small.run_until_idle()
-    assert (small.status(server), *failure.hosts_of(server)) == ("ACTIVE", "host2")
+    sqlite_harness.run_until_idle()
+    assert (sqlite_harness.status(server), *failure.hosts_of(server)) == ("ACTIVE", "host2")
 
 
 @pytest.mark.parametrize("dead", ["host1", "host2"])
 def test_server_is_evacuated_after_an_interrupted_live_migration(
-    small: ComputeHarness, dead: str
+    sqlite_harness: ComputeHarness, dead: str
 ) -> None:
     """Either the source dies during the copy, or the target dies just after the switch."""
-    migration = MigrationSite(small, metadata={"HA_Enabled": "True"})
-    failure, survivor = Failure(small, dead), "host2" if dead == "host1" else "host1"
+    migration = MigrationHarness(sqlite_harness, metadata={"HA_Enabled": "True"})
+    failure, survivor = Failure(sqlite_harness, dead), "host2" if dead == "host1" else "host1"
     if dead == "host1":
         migration.start_endless()
     else:
@@ -120,12 +130,13 @@ def test_server_is_evacuated_after_an_interrupted_live_migration(
         migration.exports["host2"].down = True  # The volume's writer cannot follow the guest.
         migration.run_until(lambda: migration.record()["status"] == "post-migrating")
     migration.exports[dead].down = True
-    small.restart_agent(dead)
+    sqlite_harness.restart_agent(dead)
     blocked = failure.wait(30)
     assert blocked == ({"server_busy": 1} if dead == "host1" else {})
-    small.run_until_idle()  # The job rolls back once the live target has refused the guest.
+    # The job rolls back once the live target has refused the guest.
+    sqlite_harness.run_until_idle()
     assert failure.wait(10) == {}
-    small.run_until_idle()
-    server = small.show(migration.server_id)
+    sqlite_harness.run_until_idle()
+    server = sqlite_harness.show(migration.server_id)
     assert (server["status"], server[HOST]) == ("ACTIVE", survivor)
     assert migration.exports[survivor].open_exports

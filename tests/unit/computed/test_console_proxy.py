@@ -26,10 +26,10 @@ class ConsoleProxyHarness:
     """Harness with one server and a console proxy for it."""
 
     def __init__(self, directory: Path) -> None:
-        self.site = ComputeHarness(directory)
-        self.server_id = self.site.boot()["id"]
-        host = self.site.show(self.server_id)["OS-EXT-SRV-ATTR:host"]
-        self.machine = self.site.fakes[host].machines[self.server_id]
+        self.harness = ComputeHarness(directory)
+        self.server_id = self.harness.boot()["id"]
+        host = self.harness.show(self.server_id)["OS-EXT-SRV-ATTR:host"]
+        self.machine = self.harness.fakes[host].machines[self.server_id]
         self.at = ""
         self.revoked = RevocationList()
 
@@ -37,7 +37,7 @@ class ConsoleProxyHarness:
         """Request a console and return its WebSocket path."""
         body = {"remote_console": {"protocol": protocol, "type": kind}}
         path = f"/servers/{self.server_id}/remote-consoles"
-        reply = self.site.call("POST", path, body, who=who)
+        reply = self.harness.call("POST", path, body, who=who)
         url = urlsplit(reply.body["remote_console"]["url"])
         if protocol == "serial":
             assert url.scheme == "ws"
@@ -51,12 +51,12 @@ class ConsoleProxyHarness:
             async with self._listening():
                 await work()
 
-        self.site.run(serve())
+        self.harness.run(serve())
 
     @contextlib.asynccontextmanager
     async def _listening(self) -> AsyncIterator[None]:
         server = ApiServer(
-            ConsoleProxy(self.site.service, self.revoked.revoked, poll_s=0.01).handle
+            ConsoleProxy(self.harness.service, self.revoked.revoked, poll_s=0.01).handle
         )
         self.at = f"127.0.0.1:{await server.listen('127.0.0.1', 0)}"
         async with asyncio.timeout(20):
@@ -93,11 +93,11 @@ def test_token_opens_only_its_own_console(tmp_path: Path) -> None:
                 await client.recv()
         for path in (vnc_path.replace("/vnc?", "/serial?"), "/screen/vnc", "/screen/vnc?token=bad"):
             await assert_closed_with(f"ws://{consoles.at}{path}", 1008)
-        consoles.site.env.advance(601)
+        consoles.harness.env.advance(601)
         await assert_closed_with(f"ws://{consoles.at}{vnc_path}", 1008)
 
     consoles.run(work)
-    consoles.site.close()
+    consoles.harness.close()
 
 
 def test_cross_origin_websocket_is_rejected(tmp_path: Path) -> None:
@@ -119,7 +119,7 @@ def test_cross_origin_websocket_is_rejected(tmp_path: Path) -> None:
             assert await client.recv() == VNC_GREETING
 
     consoles.run(work)
-    consoles.site.close()
+    consoles.harness.close()
 
 
 def test_concurrent_connections_per_token_are_limited(tmp_path: Path) -> None:
@@ -137,7 +137,7 @@ def test_concurrent_connections_per_token_are_limited(tmp_path: Path) -> None:
             assert await client.recv() == VNC_GREETING
 
     consoles.run(work)
-    consoles.site.close()
+    consoles.harness.close()
 
 
 def test_console_closes_when_its_users_role_is_revoked(tmp_path: Path) -> None:
@@ -152,7 +152,7 @@ def test_console_closes_when_its_users_role_is_revoked(tmp_path: Path) -> None:
         ):
             assert await client.recv() == await colleague.recv() == VNC_GREETING
             grant_key = f"{'m' * 31}d/{PROJECTS['demo']}"
-            consoles.revoked.add(Revocation(1, GRANT, grant_key, consoles.site.env.wall_us()))
+            consoles.revoked.add(Revocation(1, GRANT, grant_key, consoles.harness.env.wall_us()))
             with pytest.raises(websockets.ConnectionClosed):
                 await client.recv()
             assert client.close_code == 1008
@@ -162,7 +162,7 @@ def test_console_closes_when_its_users_role_is_revoked(tmp_path: Path) -> None:
         await assert_closed_with(f"ws://{consoles.at}{vnc_path}", 1008)
 
     consoles.run(work)
-    consoles.site.close()
+    consoles.harness.close()
 
 
 def test_console_page_is_served() -> None:

@@ -14,153 +14,162 @@ from core.sql import rows
 from tests.support.compute_harness import ComputeHarness
 
 
-def back_up_database(site: ComputeHarness) -> dict[str, list[dict[str, Any]]]:
+def back_up_database(harness: ComputeHarness) -> dict[str, list[dict[str, Any]]]:
     """Return all rows of the compute service, as a database backup would hold them."""
 
     async def read() -> dict[str, list[dict[str, Any]]]:
-        async with site.database.read() as db:
+        async with harness.database.read() as db:
             return {
                 table.name: await rows.fetch_all(db, sa.select(table))
                 for table in metadata.sorted_tables
             }
 
-    backup: dict[str, list[dict[str, Any]]] = site.run(read())
+    backup: dict[str, list[dict[str, Any]]] = harness.run(read())
     return backup
 
 
-def restore_database(site: ComputeHarness, snapshot: dict[str, list[dict[str, Any]]]) -> None:
+def restore_database(harness: ComputeHarness, snapshot: dict[str, list[dict[str, Any]]]) -> None:
     async def write() -> None:
-        async with site.database.write() as db:
+        async with harness.database.write() as db:
             for table in reversed(metadata.sorted_tables):
                 await db.execute(sa.delete(table))
             for table in metadata.sorted_tables:
                 await rows.insert_all(db, table, snapshot[table.name])
 
-    site.run(write())
+    harness.run(write())
 
 
-def test_database_restore_removes_nothing_from_guests(small: ComputeHarness) -> None:
+def test_database_restore_removes_nothing_from_guests(sqlite_harness: ComputeHarness) -> None:
     """A server and a disk created after the backup survive.
 
     The operator sees the unknown guest, and servers in the backup can still be deleted.
     """
-    old = small.boot()["id"]
-    snapshot = back_up_database(small)
-    volume = small.volumes.add(size_gb=3)
+    old = sqlite_harness.boot()["id"]
+    snapshot = back_up_database(sqlite_harness)
+    volume = sqlite_harness.volumes.add(size_gb=3)
     body = {"volumeAttachment": {"volumeId": volume.id}}
-    assert small.call("POST", f"/servers/{old}/os-volume_attachments", body).status == 200
-    new = small.boot()["id"]
-    machines = {name: fake.machines for fake in small.fakes.values() for name in fake.machines}
+    assert sqlite_harness.call("POST", f"/servers/{old}/os-volume_attachments", body).status == 200
+    new = sqlite_harness.boot()["id"]
+    machines = {
+        name: fake.machines for fake in sqlite_harness.fakes.values() for name in fake.machines
+    }
     assert len(machines[old][old].disks) == 2
-    restore_database(small, snapshot)
-    assert small.status(new) == "gone"
-    for name in small.agents:
-        small.report(name)
-    small.run_until_idle()
+    restore_database(sqlite_harness, snapshot)
+    assert sqlite_harness.status(new) == "gone"
+    for name in sqlite_harness.agents:
+        sqlite_harness.report(name)
+    sqlite_harness.run_until_idle()
     assert machines[new][new].power == RUNNING
     assert len(machines[old][old].disks) == 2
 
     async def unknown_guests() -> list[str]:
-        async with small.database.read() as db:
+        async with sqlite_harness.database.read() as db:
             return [name for row in await hosts.list_all(db) for name in row["unknown_guests"]]
 
-    assert small.run(unknown_guests()) == [new]
-    assert small.call("DELETE", f"/servers/{old}").status == 204
-    small.run_until_idle()
+    assert sqlite_harness.run(unknown_guests()) == [new]
+    assert sqlite_harness.call("DELETE", f"/servers/{old}").status == 204
+    sqlite_harness.run_until_idle()
     assert old not in machines[old]
     assert new in machines[new]
 
 
-def test_guest_that_reappears_after_its_deletion_is_removed(small: ComputeHarness) -> None:
+def test_guest_that_reappears_after_its_deletion_is_removed(sqlite_harness: ComputeHarness) -> None:
     """A hypervisor can finish a call late, after the agent that made it has been replaced."""
-    name = small.boot(networks="none")["id"]
-    host = small.show(name)["OS-EXT-SRV-ATTR:host"]
-    assert small.call("DELETE", f"/servers/{name}").status == 204
-    small.run_until_idle()
+    name = sqlite_harness.boot(networks="none")["id"]
+    host = sqlite_harness.show(name)["OS-EXT-SRV-ATTR:host"]
+    assert sqlite_harness.call("DELETE", f"/servers/{name}").status == 204
+    sqlite_harness.run_until_idle()
 
     async def desired_after(*guests: Observed) -> list[tuple[str, str]]:
-        version = (await desired_state.prepare_to_send(small.service, host)).version
-        await small.apis[host].report(
-            HostReport(version, await small.fakes[host].capacity(), guests)
+        version = (await desired_state.prepare_to_send(sqlite_harness.service, host)).version
+        await sqlite_harness.apis[host].report(
+            HostReport(version, await sqlite_harness.fakes[host].capacity(), guests)
         )
-        desired = await desired_state.prepare_to_send(small.service, host)
+        desired = await desired_state.prepare_to_send(sqlite_harness.service, host)
         return [(server.server_id, server.power) for server in desired.servers]
 
-    assert small.run(desired_after()) == []
-    assert small.run(desired_after(Observed(name, RUNNING))) == [(name, ABSENT)]
-    assert small.run(desired_after()) == []
+    assert sqlite_harness.run(desired_after()) == []
+    assert sqlite_harness.run(desired_after(Observed(name, RUNNING))) == [(name, ABSENT)]
+    assert sqlite_harness.run(desired_after()) == []
 
 
-def test_device_that_reappears_after_its_detach_is_removed(small: ComputeHarness) -> None:
+def test_device_that_reappears_after_its_detach_is_removed(sqlite_harness: ComputeHarness) -> None:
     """A late attach call must be undone, but the removal orders must not grow without limit."""
-    name = small.boot(networks="none")["id"]
-    host = small.show(name)["OS-EXT-SRV-ATTR:host"]
-    hypervisor, volume = small.fakes[host], small.volumes.add(size_gb=1)
+    name = sqlite_harness.boot(networks="none")["id"]
+    host = sqlite_harness.show(name)["OS-EXT-SRV-ATTR:host"]
+    hypervisor, volume = sqlite_harness.fakes[host], sqlite_harness.volumes.add(size_gb=1)
     guest, path = hypervisor.machines[name], f"/servers/{name}/os-volume_attachments"
     [root_disk] = guest.disks
     for _ in range(sent_state.REMOVED_DEVICES_MAX + 2):
-        assert small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}}).status == 200
-        small.run_until_idle()
+        assert (
+            sqlite_harness.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}}).status
+            == 200
+        )
+        sqlite_harness.run_until_idle()
         [disk] = (disk for key, disk in guest.disks.items() if key != root_disk)
-        assert small.call("DELETE", f"{path}/{volume.id}").status == 202
-        small.run_until_idle()
-    [server] = small.run(desired_state.prepare_to_send(small.service, host)).servers
+        assert sqlite_harness.call("DELETE", f"{path}/{volume.id}").status == 202
+        sqlite_harness.run_until_idle()
+    [server] = sqlite_harness.run(
+        desired_state.prepare_to_send(sqlite_harness.service, host)
+    ).servers
     assert len(server.gone) == sent_state.REMOVED_DEVICES_MAX
     guest.disks[disk.attachment_id] = disk
-    small.run(small.agents[host].reconcile_once())
-    small.begin()  # Start other work, so that `run_until_idle` has a job to wait for.
-    small.run_until_idle()
+    sqlite_harness.run(sqlite_harness.agents[host].reconcile_once())
+    sqlite_harness.begin()  # Start other work, so that `run_until_idle` has a job to wait for.
+    sqlite_harness.run_until_idle()
     assert list(guest.disks) == [root_disk]
 
 
-def test_servers_stop_and_start_after_a_database_restore(small: ComputeHarness) -> None:
+def test_servers_stop_and_start_after_a_database_restore(sqlite_harness: ComputeHarness) -> None:
     """The hosts have already executed commands with higher IDs than those in the backup."""
-    name = small.boot()["id"]
-    machines = small.fakes[small.show(name)["OS-EXT-SRV-ATTR:host"]].machines
-    snapshot = back_up_database(small)
+    name = sqlite_harness.boot()["id"]
+    machines = sqlite_harness.fakes[sqlite_harness.show(name)["OS-EXT-SRV-ATTR:host"]].machines
+    snapshot = back_up_database(sqlite_harness)
     for _ in range(3):
-        small.act(name, "reboot", {"type": "HARD"})
-    restore_database(small, snapshot)
-    for host in small.agents:
-        small.report(host)
+        sqlite_harness.act(name, "reboot", {"type": "HARD"})
+    restore_database(sqlite_harness, snapshot)
+    for host in sqlite_harness.agents:
+        sqlite_harness.report(host)
     for action, power in (("os-stop", STOPPED), ("os-start", RUNNING)):
-        assert small.act(name, action).status == 202
+        assert sqlite_harness.act(name, action).status == 202
         assert machines[name].power == power
 
 
-def test_returning_host_receives_pending_deletions(small: ComputeHarness) -> None:
+def test_returning_host_receives_pending_deletions(sqlite_harness: ComputeHarness) -> None:
     """The server is deleted while its host is offline.
 
     The deletion stays pending until the host returns, and is removed once executed.
     """
-    name = small.boot()["id"]
-    host = small.show(name)["OS-EXT-SRV-ATTR:host"]
-    machines = small.fakes[host].machines
-    small.apis[host].down = True
-    assert small.call("DELETE", f"/servers/{name}").status == 204
-    with small.fast_forward(name):  # Advance until the host is considered lost.
-        small.run_until_idle()
-    assert small.status(name) == "gone"
+    name = sqlite_harness.boot()["id"]
+    host = sqlite_harness.show(name)["OS-EXT-SRV-ATTR:host"]
+    machines = sqlite_harness.fakes[host].machines
+    sqlite_harness.apis[host].down = True
+    assert sqlite_harness.call("DELETE", f"/servers/{name}").status == 204
+    with sqlite_harness.fast_forward(name):  # Advance until the host is considered lost.
+        sqlite_harness.run_until_idle()
+    assert sqlite_harness.status(name) == "gone"
     assert machines[name].power == RUNNING
-    small.apis[host].down = False
+    sqlite_harness.apis[host].down = False
 
     async def remembered() -> dict[str, set[str]]:
-        async with small.database.read() as db:
+        async with sqlite_harness.database.read() as db:
             return await sent_state.load_for_host(db, host)
 
-    assert list(small.run(remembered())) == [name]
-    small.report(host)  # Otherwise the host counts as down, and no build job is added.
-    small.begin()  # Start other work, so that `run_until_idle` has a job to wait for.
-    small.run_until_idle()
+    assert list(sqlite_harness.run(remembered())) == [name]
+    sqlite_harness.report(host)  # Otherwise the host counts as down, and no build job is added.
+    sqlite_harness.begin()  # Start other work, so that `run_until_idle` has a job to wait for.
+    sqlite_harness.run_until_idle()
     assert name not in machines
-    small.begin()
-    small.run_until_idle()
-    assert name not in small.run(remembered())
+    sqlite_harness.begin()
+    sqlite_harness.run_until_idle()
+    assert name not in sqlite_harness.run(remembered())
 
 
-def test_only_the_affected_host_is_woken_by_a_change(small: ComputeHarness) -> None:
+def test_only_the_affected_host_is_woken_by_a_change(sqlite_harness: ComputeHarness) -> None:
     """This matters with many hosts, because each poll reads a host's whole state."""
-    feeds = {host: small.service.desired_state_changed.of(host) for host in small.fakes}
+    feeds = {
+        host: sqlite_harness.service.desired_state_changed.of(host) for host in sqlite_harness.fakes
+    }
     before = {host: feed.mark for host, feed in feeds.items()}
-    server_host = small.boot()["OS-EXT-SRV-ATTR:host"]
+    server_host = sqlite_harness.boot()["OS-EXT-SRV-ATTR:host"]
     assert [host for host, feed in feeds.items() if feed.mark > before[host]] == [server_host]

@@ -21,55 +21,59 @@ VARIABLES = b"Boot0001: debian" + b"\xff" * 500_000
 
 
 @pytest.fixture
-def name(site: ComputeHarness) -> str:
+def name(harness: ComputeHarness) -> str:
     """Return the ID of a UEFI server whose guest has set a boot entry."""
-    site.images.add(UEFI, name="uefi", properties={"hw_firmware_type": "uefi"})
-    server_id = str(site.boot(imageRef=UEFI)["id"])
-    nvram_path(site, server_id).write_bytes(VARIABLES)
+    harness.images.add(UEFI, name="uefi", properties={"hw_firmware_type": "uefi"})
+    server_id = str(harness.boot(imageRef=UEFI)["id"])
+    nvram_path(harness, server_id).write_bytes(VARIABLES)
     return server_id
 
 
-def nvram_path(site: ComputeHarness, name: str) -> Path:
-    host = site.show(name)["OS-EXT-SRV-ATTR:host"]
-    return site.directory / f"files-{host}" / f"{name}.nvram"
+def nvram_path(harness: ComputeHarness, name: str) -> Path:
+    host = harness.show(name)["OS-EXT-SRV-ATTR:host"]
+    return harness.directory / f"files-{host}" / f"{name}.nvram"
 
 
-def test_uefi_variables_survive_migration(site: ComputeHarness, name: str) -> None:
-    before = nvram_path(site, name)
-    assert site.act(name, "migrate", who="admin").status == 202
-    assert site.act(name, "confirmResize").status == 204
-    assert nvram_path(site, name) != before
-    assert nvram_path(site, name).read_bytes() == VARIABLES
+def test_uefi_variables_survive_migration(harness: ComputeHarness, name: str) -> None:
+    before = nvram_path(harness, name)
+    assert harness.act(name, "migrate", who="admin").status == 202
+    assert harness.act(name, "confirmResize").status == 204
+    assert nvram_path(harness, name) != before
+    assert nvram_path(harness, name).read_bytes() == VARIABLES
 
 
-def test_uefi_variables_survive_shelving(site: ComputeHarness, name: str) -> None:
-    before = nvram_path(site, name)
-    site.act(name, "shelve")
+def test_uefi_variables_survive_shelving(harness: ComputeHarness, name: str) -> None:
+    before = nvram_path(harness, name)
+    harness.act(name, "shelve")
     before.unlink()  # The hypervisor would delete the file.
-    site.act(name, "unshelve")
-    assert nvram_path(site, name).read_bytes() == VARIABLES
-    site.call("DELETE", f"/servers/{name}")
-    site.run_until_idle()
-    assert site.volumes.do(lambda db: rows.fetch_all(db, sa.select(servers.FIRMWARE))) == []
+    harness.act(name, "unshelve")
+    assert nvram_path(harness, name).read_bytes() == VARIABLES
+    harness.call("DELETE", f"/servers/{name}")
+    harness.run_until_idle()
+    assert (
+        harness.volumes.transact(lambda db: rows.fetch_all(db, sa.select(servers.FIRMWARE))) == []
+    )
 
 
-def test_only_the_current_host_can_access_uefi_variables(site: ComputeHarness, name: str) -> None:
+def test_only_the_current_host_can_access_uefi_variables(
+    harness: ComputeHarness, name: str
+) -> None:
     """A host that returns after being considered dead has stale variables."""
-    current_host = site.show(name)["OS-EXT-SRV-ATTR:host"]
-    for host in site.fakes:
+    current_host = harness.show(name)["OS-EXT-SRV-ATTR:host"]
+    for host in harness.fakes:
         path = f"/compute/host/{host}/firmware/{name}"
         for node, status in ((host, 200 if host == current_host else 404), ("host9", 403)):
             request = request_of(wire.CallHead("GET", path, (), "", node), b"")
-            assert reply_of(site.run(site.app.handle(request))).status == status
+            assert reply_of(harness.run(harness.app.handle(request))).status == status
 
 
-def test_oversized_uefi_variables_are_not_decompressed(site: ComputeHarness, name: str) -> None:
+def test_oversized_uefi_variables_are_not_decompressed(harness: ComputeHarness, name: str) -> None:
     """Another host supplied the data. The guest starts without its variables."""
-    before = nvram_path(site, name)
-    site.act(name, "shelve")
+    before = nvram_path(harness, name)
+    harness.act(name, "shelve")
     before.unlink()
     bomb = {"variables": zlib.compress(bytes(FILE_BYTES_MAX + 1))}
-    site.volumes.do(lambda db: rows.update(db, servers.FIRMWARE, name, bomb))
-    site.act(name, "unshelve")
-    assert site.show(name)["status"] == "ACTIVE"
-    assert not nvram_path(site, name).exists()
+    harness.volumes.transact(lambda db: rows.update(db, servers.FIRMWARE, name, bomb))
+    harness.act(name, "unshelve")
+    assert harness.show(name)["status"] == "ACTIVE"
+    assert not nvram_path(harness, name).exists()

@@ -21,63 +21,63 @@ DOMAIN = Domain("s1", "instance-00000001", 64, 1)
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[AgentHarness]:
-    site = AgentHarness(tmp_path)
-    yield site
-    site.close()
+def harness(tmp_path: Path) -> Iterator[AgentHarness]:
+    harness = AgentHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
-def boot_with_power(site: AgentHarness, power: str) -> tuple[str, FakeGuest]:
+def boot_with_power(harness: AgentHarness, power: str) -> tuple[str, FakeGuest]:
     """Boot a server, set its machine's power state and reset the call counters."""
-    server = site.boot()["id"]
-    machine = site.fake.machines[server]
+    server = harness.boot()["id"]
+    machine = harness.fake.machines[server]
     machine.power, machine.boots = power, 0
-    site.fake.verbs.clear()
+    harness.fake.verbs.clear()
     return server, machine
 
 
 @pytest.mark.parametrize(("power", "after"), [(CRASHED, RUNNING), (STOPPED, STOPPED)])
 def test_crashed_guest_restarts_but_powered_off_guest_does_not(
-    site: AgentHarness, power: str, after: str
+    harness: AgentHarness, power: str, after: str
 ) -> None:
-    _, machine = boot_with_power(site, power)
-    site.start()
-    site.wait(10)
+    _, machine = boot_with_power(harness, power)
+    harness.start()
+    harness.wait(10)
     assert machine.power == after
 
 
-def test_after_a_power_cut_guests_boot_a_few_at_a_time(site: AgentHarness) -> None:
+def test_after_a_power_cut_guests_boot_a_few_at_a_time(harness: AgentHarness) -> None:
     """The limit matters on hosts with emulated CPUs. Every guest starts eventually."""
-    site.boot(min_count=6, max_count=6)
-    machines = site.fake.machines.values()
+    harness.boot(min_count=6, max_count=6)
+    machines = harness.fake.machines.values()
     for machine in machines:
         machine.power = CRASHED
-    site.start(boots_max=2)
+    harness.start(boots_max=2)
     running = []
     for seconds in (BOOT_S - 0.5, BOOT_S, BOOT_S):
-        site.wait(seconds)
+        harness.wait(seconds)
         running.append(sum(guest.power == RUNNING for guest in machines))
     assert running == [2, 4, 6]
 
 
-def test_repeatedly_crashing_guest_is_restarted_with_backoff(site: AgentHarness) -> None:
-    _, machine = boot_with_power(site, CRASHED)
-    site.start()
+def test_repeatedly_crashing_guest_is_restarted_with_backoff(harness: AgentHarness) -> None:
+    _, machine = boot_with_power(harness, CRASHED)
+    harness.start()
     for _ in range(600):
-        site.wait(1)
+        harness.wait(1)
         if machine.power == RUNNING:
             machine.power = CRASHED
     assert machine.boots == len(RESTART_BACKOFF_S)
 
 
-def test_guest_starts_as_soon_as_its_disks_are_available(site: AgentHarness) -> None:
+def test_guest_starts_as_soon_as_its_disks_are_available(harness: AgentHarness) -> None:
     """Storage can be slow after a power cut. A failed start does not count as a crash."""
-    _, machine = boot_with_power(site, CRASHED)
-    site.fake.failing["start"] = Unavailable("Away", "the disk is not served yet")
-    site.start()
-    site.wait(90)
-    site.fake.failing.clear()
-    site.wait(6)
+    _, machine = boot_with_power(harness, CRASHED)
+    harness.fake.failing["start"] = Unavailable("Away", "the disk is not served yet")
+    harness.start()
+    harness.wait(90)
+    harness.fake.failing.clear()
+    harness.wait(6)
     assert machine.power == RUNNING
 
 
@@ -118,60 +118,60 @@ def test_shutdown_error_for_one_guest_does_not_affect_others() -> None:
     run(work)
 
 
-def test_stopped_server_stays_stopped_after_a_power_cut(site: AgentHarness) -> None:
+def test_stopped_server_stays_stopped_after_a_power_cut(harness: AgentHarness) -> None:
     """After a power cut, the hypervisor reports the stopped machine as crashed."""
-    server, machine = boot_with_power(site, RUNNING)
-    site.act(server, "os-stop")
+    server, machine = boot_with_power(harness, RUNNING)
+    harness.act(server, "os-stop")
     machine.power = CRASHED
-    site.start()
-    site.wait(10)
-    assert (site.told().power, machine.boots) == (STOPPED, 0)
+    harness.start()
+    harness.wait(10)
+    assert (harness.reported_state().power, machine.boots) == (STOPPED, 0)
 
 
-def test_each_stop_gets_a_new_graceful_shutdown(site: AgentHarness) -> None:
+def test_each_stop_gets_a_new_graceful_shutdown(harness: AgentHarness) -> None:
     """A guest that ignored a soft reboot still gets its grace period on a later stop."""
-    (server, machine), verbs = boot_with_power(site, RUNNING), site.fake.verbs
-    site.fake.ignores_shutdown = {server}
-    site.start()
+    (server, machine), verbs = boot_with_power(harness, RUNNING), harness.fake.verbs
+    harness.fake.ignores_shutdown = {server}
+    harness.start()
     for kind in ("SOFT", "HARD"):
-        site.start_action(server, "reboot", {"type": kind})
-        site.wait(5)
+        harness.start_action(server, "reboot", {"type": kind})
+        harness.wait(5)
     assert (verbs["shutdown"], verbs["stop"]) == (1, 1)
-    site.fake.ignores_shutdown.clear()
-    site.wait(120)
-    site.start_action(server, "os-stop")
-    site.wait(5)
+    harness.fake.ignores_shutdown.clear()
+    harness.wait(120)
+    harness.start_action(server, "os-stop")
+    harness.wait(5)
     assert (machine.power, verbs["shutdown"], verbs["stop"]) == (STOPPED, 2, 1)
 
 
-def test_stop_during_boot_is_graceful(site: AgentHarness) -> None:
+def test_stop_during_boot_is_graceful(harness: AgentHarness) -> None:
     """The guest misses the first press of the power button."""
-    server, machine = boot_with_power(site, RUNNING)
-    site.fake.ignores_shutdown = {server}
-    site.start()
-    site.start_action(server, "os-stop")
-    site.wait(15)
-    site.fake.ignores_shutdown.clear()
-    site.wait(10)
-    assert (machine.power, site.fake.verbs["stop"]) == (STOPPED, 0)
+    server, machine = boot_with_power(harness, RUNNING)
+    harness.fake.ignores_shutdown = {server}
+    harness.start()
+    harness.start_action(server, "os-stop")
+    harness.wait(15)
+    harness.fake.ignores_shutdown.clear()
+    harness.wait(10)
+    assert (machine.power, harness.fake.verbs["stop"]) == (STOPPED, 0)
 
 
-def test_agent_keeps_working_on_a_full_disk(site: AgentHarness, tmp_path: Path) -> None:
+def test_agent_keeps_working_on_a_full_disk(harness: AgentHarness, tmp_path: Path) -> None:
     """Completed commands are saved once there is space, and none is repeated meanwhile."""
-    server, machine = boot_with_power(site, RUNNING)
-    site.orders_file, site.line.lost = tmp_path / "state" / "orders.json", {"POST"}
-    site.start()
-    site.start_action(server, "reboot", {"type": "HARD"})
-    site.wait(5)  # The API keeps requesting the reboot.
-    site.line.lost = set()
-    site.wait(2)
-    assert (machine.boots, site.told().command_done) == (1, 2)
-    site.orders_file.parent.mkdir()
-    site.wait(5)
-    assert CommandLog(site.orders_file).done == {server: 2}
+    server, machine = boot_with_power(harness, RUNNING)
+    harness.orders_file, harness.line.lost = tmp_path / "state" / "orders.json", {"POST"}
+    harness.start()
+    harness.start_action(server, "reboot", {"type": "HARD"})
+    harness.wait(5)  # The API keeps requesting the reboot.
+    harness.line.lost = set()
+    harness.wait(2)
+    assert (machine.boots, harness.reported_state().command_done) == (1, 2)
+    harness.orders_file.parent.mkdir()
+    harness.wait(5)
+    assert CommandLog(harness.orders_file).done == {server: 2}
 
 
-def test_grace_period_starts_when_shutdown_is_delivered(site: AgentHarness) -> None:
+def test_grace_period_starts_when_shutdown_is_delivered(harness: AgentHarness) -> None:
     """The guest agent blocks for a minute before the power button is pressed."""
 
     class Late(FakeHypervisor):
@@ -182,10 +182,10 @@ def test_grace_period_starts_when_shutdown_is_delivered(site: AgentHarness) -> N
         def obey(self, server_id: str) -> None:
             self.machines[server_id].power = STOPPED
 
-    server, machine = boot_with_power(site, RUNNING)
-    site.fake = Late(site.env, CAPACITY)
-    site.fake.machines[server] = machine
-    site.start()
-    site.start_action(server, "os-stop")
-    site.wait(100)
-    assert (machine.power, site.fake.verbs["stop"]) == (STOPPED, 0)
+    server, machine = boot_with_power(harness, RUNNING)
+    harness.fake = Late(harness.env, CAPACITY)
+    harness.fake.machines[server] = machine
+    harness.start()
+    harness.start_action(server, "os-stop")
+    harness.wait(100)
+    assert (machine.power, harness.fake.verbs["stop"]) == (STOPPED, 0)

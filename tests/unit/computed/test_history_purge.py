@@ -11,14 +11,14 @@ from core.sql import rows
 from tests.support.compute_harness import ComputeHarness
 
 
-def test_history_is_bounded(site: ComputeHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_history_is_bounded(harness: ComputeHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(purge, "HISTORY_MAX", 2)
-    busy, gone, quiet = (site.boot(name=name)["id"] for name in ("busy", "gone", "quiet"))
-    service = site.service
+    busy, gone, quiet = (harness.boot(name=name)["id"] for name in ("busy", "gone", "quiet"))
+    service = harness.service
 
     async def record(server_id: str, name: str) -> None:
-        site.env.advance(1)
-        async with site.database.write() as db:
+        harness.env.advance(1)
+        async with harness.database.write() as db:
             server = await rows.by_id(db, servers.TABLE, server_id)
             assert server is not None
             await migration_records.add(
@@ -27,7 +27,7 @@ def test_history_is_bounded(site: ComputeHarness, monkeypatch: pytest.MonkeyPatc
             await servers.record_action_start(db, service, service.context(), server_id, name)
 
     async def purged_history() -> tuple[set[str], set[str]]:
-        async with site.database.write() as db:
+        async with harness.database.write() as db:
             await rows.update(db, servers.TABLE, gone, {"deleted_us": 1})
             await purge.purge_expired(db, service.now_us())
             actions = await rows.fetch_values(db, sa.select(servers.ACTIONS.c.action))
@@ -35,5 +35,5 @@ def test_history_is_bounded(site: ComputeHarness, monkeypatch: pytest.MonkeyPatc
         return set(actions), set(migrations)
 
     for server_id, name in ((gone, "g"), (quiet, "q"), (busy, "b1"), (busy, "b2"), (busy, "b3")):
-        site.run(record(server_id, name))
-    assert site.run(purged_history()) == ({"create", "q", "b2", "b3"}, {"q", "b2", "b3"})
+        harness.run(record(server_id, name))
+    assert harness.run(purged_history()) == ({"create", "q", "b2", "b3"}, {"q", "b2", "b3"})

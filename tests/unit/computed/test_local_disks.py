@@ -17,9 +17,11 @@ from tests.support.compute_harness import IMAGE, ComputeHarness
 MIB = 1 << 20
 
 
-def add_flavor(site: ComputeHarness, name: str, ephemeral_gb: int, swap_mb: int) -> None:
+def add_flavor(harness: ComputeHarness, name: str, ephemeral_gb: int, swap_mb: int) -> None:
     flavor = {"name": name, "id": name, "ram": 64, "vcpus": 1, "disk": 1, "swap": swap_mb}
-    site.admin("POST", "/flavors", {"flavor": flavor | {"OS-FLV-EXT-DATA:ephemeral": ephemeral_gb}})
+    harness.admin(
+        "POST", "/flavors", {"flavor": flavor | {"OS-FLV-EXT-DATA:ephemeral": ephemeral_gb}}
+    )
 
 
 def local_mapping(guest_format: str, size: int) -> dict[str, Any]:
@@ -27,20 +29,20 @@ def local_mapping(guest_format: str, size: int) -> dict[str, Any]:
     return {**kind, "guest_format": guest_format, "volume_size": size}
 
 
-def volume_ids(site: ComputeHarness) -> dict[str, str]:
-    return {disk["device"]: disk["volume_id"] for disk in site.volumes.rows(servers.DISKS)}
+def volume_ids(harness: ComputeHarness) -> dict[str, str]:
+    return {disk["device"]: disk["volume_id"] for disk in harness.volumes.rows(servers.DISKS)}
 
 
-def read_first_mib(site: ComputeHarness, device: str) -> bytes:
-    view = site.run(site.volumes.engine.view(volume_ids(site)[device]))
-    return bytes(site.run(view.read(0, MIB)))
+def read_first_mib(harness: ComputeHarness, device: str) -> bytes:
+    view = harness.run(harness.volumes.engine.view(volume_ids(harness)[device]))
+    return bytes(harness.run(view.read(0, MIB)))
 
 
-def probe(site: ComputeHarness, device: str) -> tuple[str, str]:
+def probe(harness: ComputeHarness, device: str) -> tuple[str, str]:
     """Return the type and label that blkid finds on a disk."""
     find_system_tools()
-    path = Path(site.directory, "probe")
-    path.write_bytes(read_first_mib(site, device).ljust(2 * MIB, b"\0"))
+    path = Path(harness.directory, "probe")
+    path.write_bytes(read_first_mib(harness, device).ljust(2 * MIB, b"\0"))
     command = ["blkid", "-p", "-o", "export", str(path)]
     lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
     values = dict(line.split("=", 1) for line in lines)
@@ -48,27 +50,32 @@ def probe(site: ComputeHarness, device: str) -> tuple[str, str]:
     return values["TYPE"], values.get("LABEL") or values.get("LABEL_FATBOOT", "")
 
 
-def swap_mb(site: ComputeHarness, device: str) -> int:
-    last_page = int.from_bytes(read_first_mib(site, device)[1028:1032], "little")
+def swap_mb(harness: ComputeHarness, device: str) -> int:
+    last_page = int.from_bytes(read_first_mib(harness, device)[1028:1032], "little")
     return (last_page + 1) * 4096 // MIB
 
 
-def test_flavor_disks_are_formatted_and_resize_keeps_ephemeral_data(small: ComputeHarness) -> None:
-    add_flavor(small, "before", 1, 64)
-    add_flavor(small, "after", 2, 128)
-    server_id = small.boot(flavorRef="before")["id"]
-    assert (probe(small, "vdb"), probe(small, "vdc")) == (("ext4", "ephemeral0"), ("swap", ""))
-    assert swap_mb(small, "vdc") == 64
-    ephemeral = read_first_mib(small, "vdb")
-    small.act(server_id, "resize", {"flavorRef": "after"})
-    assert small.status(server_id) == "VERIFY_RESIZE"
-    assert swap_mb(small, "vdc") == 128
-    assert read_first_mib(small, "vdb") == ephemeral
-    assert len(small.volumes.all_volumes) == 3
+def test_flavor_disks_are_formatted_and_resize_keeps_ephemeral_data(
+    sqlite_harness: ComputeHarness,
+) -> None:
+    add_flavor(sqlite_harness, "before", 1, 64)
+    add_flavor(sqlite_harness, "after", 2, 128)
+    server_id = sqlite_harness.boot(flavorRef="before")["id"]
+    assert (probe(sqlite_harness, "vdb"), probe(sqlite_harness, "vdc")) == (
+        ("ext4", "ephemeral0"),
+        ("swap", ""),
+    )
+    assert swap_mb(sqlite_harness, "vdc") == 64
+    ephemeral = read_first_mib(sqlite_harness, "vdb")
+    sqlite_harness.act(server_id, "resize", {"flavorRef": "after"})
+    assert sqlite_harness.status(server_id) == "VERIFY_RESIZE"
+    assert swap_mb(sqlite_harness, "vdc") == 128
+    assert read_first_mib(sqlite_harness, "vdb") == ephemeral
+    assert len(sqlite_harness.volumes.all_volumes) == 3
 
 
-def test_mappings_choose_the_format_and_come_before_volumes(small: ComputeHarness) -> None:
-    add_flavor(small, "e", 2, 64)
+def test_mappings_choose_the_format_and_come_before_volumes(sqlite_harness: ComputeHarness) -> None:
+    add_flavor(sqlite_harness, "e", 2, 64)
     volume = {"source_type": "blank", "destination_type": "volume", "volume_size": 1}
     cdrom = volume | {"device_type": "cdrom"}
     mappings = [
@@ -78,12 +85,12 @@ def test_mappings_choose_the_format_and_come_before_volumes(small: ComputeHarnes
         local_mapping("vfat", 1),
         local_mapping("ext2", 1),
     ]
-    server_id = small.boot(flavorRef="e", block_device_mapping_v2=mappings)["id"]
-    assert probe(small, "vdb") == ("vfat", "ephemeral0")
-    assert probe(small, "vdc") == ("ext2", "ephemeral1")
-    assert swap_mb(small, "vdd") == 32
-    assert read_first_mib(small, "vde") == bytes(MIB)
-    fake = next(fake for fake in small.fakes.values() if server_id in fake.machines)
+    server_id = sqlite_harness.boot(flavorRef="e", block_device_mapping_v2=mappings)["id"]
+    assert probe(sqlite_harness, "vdb") == ("vfat", "ephemeral0")
+    assert probe(sqlite_harness, "vdc") == ("ext2", "ephemeral1")
+    assert swap_mb(sqlite_harness, "vdd") == 32
+    assert read_first_mib(sqlite_harness, "vde") == bytes(MIB)
+    fake = next(fake for fake in sqlite_harness.fakes.values() if server_id in fake.machines)
     drives = [disk for disk in fake.machines[server_id].disks.values() if disk.kind == "cdrom"]
     assert [(disk.device, disk.bus) for disk in drives] == [("hda", "ide")]
 
@@ -98,17 +105,17 @@ def test_mappings_choose_the_format_and_come_before_volumes(small: ComputeHarnes
     ],
 )
 def test_unsupported_mappings_are_rejected(
-    shared: ComputeHarness, mappings: list[dict[str, Any]], message: str
+    shared_harness: ComputeHarness, mappings: list[dict[str, Any]], message: str
 ) -> None:
-    add_flavor(shared, "e", 1, 64)
+    add_flavor(shared_harness, "e", 1, 64)
     server = {"name": "a", "flavorRef": "e", "imageRef": IMAGE, "networks": "none"}
     body = {"server": server | {"block_device_mapping_v2": mappings}}
-    reply = shared.call("POST", "/servers", body)
+    reply = shared_harness.call("POST", "/servers", body)
     assert (reply.status, message in reply.body["badRequest"]["message"]) == (400, True)
 
 
-def test_a_repeated_job_does_not_format_a_volume_in_use(shared: ComputeHarness) -> None:
-    engine = shared.volumes.engine
+def test_a_repeated_job_does_not_format_a_volume_in_use(shared_harness: ComputeHarness) -> None:
+    engine = shared_harness.volumes.engine
 
     async def scenario() -> None:
         await engine.create("used", 16 * MIB)
@@ -120,4 +127,4 @@ def test_a_repeated_job_does_not_format_a_volume_in_use(shared: ComputeHarness) 
         with pytest.raises(Refused, match="mkswap failed"):
             await format_volume(engine, "used", 4096, Filesystem("swap"))
 
-    shared.run(scenario())
+    shared_harness.run(scenario())

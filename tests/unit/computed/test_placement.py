@@ -20,19 +20,19 @@ CONSUMER = "88888888-0000-4000-8000-000000000001"
 class PlacementClient:
     """Client for a harness's Placement API."""
 
-    def __init__(self, site: ComputeHarness) -> None:
-        self._site = site
+    def __init__(self, harness: ComputeHarness) -> None:
+        self._harness = harness
 
     def __call__(
         self, method: str, path: str, body: Any = None, *, who: str = "admin", version: str = "1.29"
     ) -> Reply:
         version = f"2.1, placement {version}"
-        return self._site.call(method, path, body, who=who, version=version, prefix="/placement")
+        return self._harness.call(method, path, body, who=who, version=version, prefix="/placement")
 
 
-def test_hosts_are_providers_and_servers_consumers(small: ComputeHarness) -> None:
-    placement = PlacementClient(small)
-    name = small.boot()["id"]
+def test_hosts_are_providers_and_servers_consumers(sqlite_harness: ComputeHarness) -> None:
+    placement = PlacementClient(sqlite_harness)
+    name = sqlite_harness.boot()["id"]
     providers = placement("GET", "/resource_providers").body["resource_providers"]
     assert [provider["name"] for provider in providers] == ["host1", "host2"]
     allocations = placement("GET", f"/allocations/{name}").body
@@ -44,8 +44,8 @@ def test_hosts_are_providers_and_servers_consumers(small: ComputeHarness) -> Non
     assert placement("GET", "/resource_providers", who="demo").status == 403
 
 
-def test_stale_generation_is_rejected(site: ComputeHarness) -> None:
-    placement = PlacementClient(site)
+def test_stale_generation_is_rejected(harness: ComputeHarness) -> None:
+    placement = PlacementClient(harness)
     provider = placement("POST", "/resource_providers", {"name": "shelf"}).body
     path = f"/resource_providers/{provider['uuid']}/inventories"
     body = {"resource_provider_generation": 0, "inventories": {"VCPU": {"total": 4}}}
@@ -72,9 +72,9 @@ def test_stale_generation_is_rejected(site: ComputeHarness) -> None:
     assert placement("DELETE", f"/resource_providers/{provider['uuid']}").status == 204
 
 
-def test_candidates_are_filtered_by_resources_and_traits(small: ComputeHarness) -> None:
-    placement = PlacementClient(small)
-    small.add_host("able", traits=("HW_CPU_X86_AVX2",))
+def test_candidates_are_filtered_by_resources_and_traits(sqlite_harness: ComputeHarness) -> None:
+    placement = PlacementClient(sqlite_harness)
+    sqlite_harness.add_host("able", traits=("HW_CPU_X86_AVX2",))
     path = "/allocation_candidates?resources=VCPU:1,MEMORY_MB:512"
     assert len(placement("GET", path).body["allocation_requests"]) == 3
     body = placement("GET", f"{path}&required=HW_CPU_X86_AVX2").body
@@ -86,8 +86,8 @@ def test_candidates_are_filtered_by_resources_and_traits(small: ComputeHarness) 
     assert placement("GET", "/allocation_candidates?resources=VCPU").status == 400
 
 
-def test_custom_traits_and_resource_classes(small: ComputeHarness) -> None:
-    placement = PlacementClient(small)
+def test_custom_traits_and_resource_classes(sqlite_harness: ComputeHarness) -> None:
+    placement = PlacementClient(sqlite_harness)
     assert placement("PUT", "/traits/CUSTOM_GOLD").status == 201
     assert placement("PUT", "/traits/CUSTOM_GOLD").status == 204
     assert placement("PUT", "/traits/GOLD").status == 400
@@ -150,32 +150,36 @@ def test_candidates_never_exceed_the_inventory(rooms: list[int], wanted: int) ->
             assert not isolate or len(candidate.amounts) == 2
 
 
-def test_scheduler_honours_traits_hypervisor_type_and_zone(site: ComputeHarness) -> None:
+def test_scheduler_honours_traits_hypervisor_type_and_zone(harness: ComputeHarness) -> None:
     """These are loaded only for requests that use them, but must still apply."""
-    site.add_host("able", traits=("HW_CPU_X86_AVX2",))
-    site.add_host("other", hypervisor_type="other")
+    harness.add_host("able", traits=("HW_CPU_X86_AVX2",))
+    harness.add_host("other", hypervisor_type="other")
     body = {"aggregate": {"name": "east", "availability_zone": "east"}}
-    aggregate_id = site.admin("POST", "/os-aggregates", body).body["aggregate"]["id"]
-    site.admin("POST", f"/os-aggregates/{aggregate_id}/action", {"add_host": {"host": "host2"}})
-    site.admin(
+    aggregate_id = harness.admin("POST", "/os-aggregates", body).body["aggregate"]["id"]
+    harness.admin("POST", f"/os-aggregates/{aggregate_id}/action", {"add_host": {"host": "host2"}})
+    harness.admin(
         "POST", "/flavors/1/os-extra_specs", {"extra_specs": {"trait:HW_CPU_X86_AVX2": "required"}}
     )
-    assert site.boot()["OS-EXT-SRV-ATTR:host"] == "able"
-    site.admin("DELETE", "/flavors/1/os-extra_specs/trait:HW_CPU_X86_AVX2")
-    assert site.boot(availability_zone="east")["OS-EXT-SRV-ATTR:host"] == "host2"
-    site.images.add(OTHER_IMAGE, name="odd", properties={"img_hv_type": "other"})
-    assert site.boot(imageRef=OTHER_IMAGE)["OS-EXT-SRV-ATTR:host"] == "other"
+    assert harness.boot()["OS-EXT-SRV-ATTR:host"] == "able"
+    harness.admin("DELETE", "/flavors/1/os-extra_specs/trait:HW_CPU_X86_AVX2")
+    assert harness.boot(availability_zone="east")["OS-EXT-SRV-ATTR:host"] == "host2"
+    harness.images.add(OTHER_IMAGE, name="odd", properties={"img_hv_type": "other"})
+    assert harness.boot(imageRef=OTHER_IMAGE)["OS-EXT-SRV-ATTR:host"] == "other"
 
 
-def test_availability_zone_follows_a_migration_and_its_revert(small: ComputeHarness) -> None:
+def test_availability_zone_follows_a_migration_and_its_revert(
+    sqlite_harness: ComputeHarness,
+) -> None:
     for host in ("host1", "host2"):
         body = {"aggregate": {"name": host, "availability_zone": f"zone-{host}"}}
-        aggregate_id = small.admin("POST", "/os-aggregates", body).body["aggregate"]["id"]
-        small.admin("POST", f"/os-aggregates/{aggregate_id}/action", {"add_host": {"host": host}})
-    server_id = small.boot()["id"]
+        aggregate_id = sqlite_harness.admin("POST", "/os-aggregates", body).body["aggregate"]["id"]
+        sqlite_harness.admin(
+            "POST", f"/os-aggregates/{aggregate_id}/action", {"add_host": {"host": host}}
+        )
+    server_id = sqlite_harness.boot()["id"]
     for action in ("migrate", "revertResize"):
-        source = small.show(server_id)["OS-EXT-SRV-ATTR:host"]
-        assert small.act(server_id, action, who="admin").status == 202
-        server = small.show(server_id)
+        source = sqlite_harness.show(server_id)["OS-EXT-SRV-ATTR:host"]
+        assert sqlite_harness.act(server_id, action, who="admin").status == 202
+        server = sqlite_harness.show(server_id)
         assert server["OS-EXT-SRV-ATTR:host"] != source
         assert server["OS-EXT-AZ:availability_zone"] == f"zone-{server['OS-EXT-SRV-ATTR:host']}"

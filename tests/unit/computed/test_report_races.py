@@ -27,101 +27,112 @@ from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
 from tests.support.identity_harness import Reply, reply_of
 
 
-def machine_of(site: ComputeHarness, server_id: str) -> FakeGuest:
+def machine_of(harness: ComputeHarness, server_id: str) -> FakeGuest:
     return next(
         hypervisor.machines[server_id]
-        for hypervisor in site.fakes.values()
+        for hypervisor in harness.fakes.values()
         if server_id in hypervisor.machines
     )
 
 
-def test_hard_reboot_does_not_reattach_a_detaching_disk(small: ComputeHarness) -> None:
+def test_hard_reboot_does_not_reattach_a_detaching_disk(sqlite_harness: ComputeHarness) -> None:
     """Users reboot a guest precisely because it does not release the disk."""
-    server_id, volume = small.boot()["id"], small.volumes.add()
+    server_id, volume = sqlite_harness.boot()["id"], sqlite_harness.volumes.add()
     path = f"/servers/{server_id}/os-volume_attachments"
-    small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
-    small.run_until_idle()
+    sqlite_harness.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
+    sqlite_harness.run_until_idle()
 
     def unplugged() -> bool:
-        disk_rows = small.volumes.do(lambda db: servers.get_disks(db, server_id))
+        disk_rows = sqlite_harness.volumes.transact(lambda db: servers.get_disks(db, server_id))
         return [disk["connection"] for disk in disk_rows if not disk["hidden"]] == [None]
 
-    with small.at_work() as call_hosts:
-        assert small.call("DELETE", f"{path}/{volume.id}").status == 202
-        small.wait_for(unplugged)
-        small.call("POST", f"/servers/{server_id}/action", {"reboot": {"type": "HARD"}})
-        small.run(asyncio.sleep(0.1))
+    with sqlite_harness.at_work() as call_hosts:
+        assert sqlite_harness.call("DELETE", f"{path}/{volume.id}").status == 202
+        sqlite_harness.wait_for(unplugged)
+        sqlite_harness.call("POST", f"/servers/{server_id}/action", {"reboot": {"type": "HARD"}})
+        sqlite_harness.run(asyncio.sleep(0.1))
         assert unplugged()
         call_hosts()
-        small.rest()
-    assert small.status(server_id) == "ACTIVE"
-    assert len(machine_of(small, server_id).disks) == 1
-    assert small.volumes.all_volumes[volume.id].status == "available"
+        sqlite_harness.wait_for_jobs()
+    assert sqlite_harness.status(server_id) == "ACTIVE"
+    assert len(machine_of(sqlite_harness, server_id).disks) == 1
+    assert sqlite_harness.volumes.all_volumes[volume.id].status == "available"
 
 
-def test_detaching_volume_is_not_deleted_with_its_server(small: ComputeHarness) -> None:
+def test_detaching_volume_is_not_deleted_with_its_server(sqlite_harness: ComputeHarness) -> None:
     """The user's earlier detach overrides `delete_on_termination`."""
-    server_id, volume = small.boot()["id"], small.volumes.add()
+    server_id, volume = sqlite_harness.boot()["id"], sqlite_harness.volumes.add()
     path = f"/servers/{server_id}/os-volume_attachments"
     attachment = {"volumeId": volume.id, "delete_on_termination": True}
-    small.call("POST", path, {"volumeAttachment": attachment})
-    small.run_until_idle()
-    assert small.call("DELETE", f"{path}/{volume.id}").status == 202
-    assert small.call("DELETE", f"/servers/{server_id}").status == 204
-    small.run_until_idle()
-    assert {remaining.id: remaining.status for remaining in small.volumes.all_volumes.values()} == {
-        volume.id: "available"
-    }
+    sqlite_harness.call("POST", path, {"volumeAttachment": attachment})
+    sqlite_harness.run_until_idle()
+    assert sqlite_harness.call("DELETE", f"{path}/{volume.id}").status == 202
+    assert sqlite_harness.call("DELETE", f"/servers/{server_id}").status == 204
+    sqlite_harness.run_until_idle()
+    assert {
+        remaining.id: remaining.status for remaining in sqlite_harness.volumes.all_volumes.values()
+    } == {volume.id: "available"}
 
 
 @pytest.mark.parametrize("end", ["delete", "reset"])
-def test_active_image_survives_deletion_of_its_server(small: ComputeHarness, end: str) -> None:
+def test_active_image_survives_deletion_of_its_server(
+    sqlite_harness: ComputeHarness, end: str
+) -> None:
     """The client sees the image active and deletes the server before the job ends."""
-    server_id = small.boot()["id"]
+    server_id = sqlite_harness.boot()["id"]
     jobs = servers.JOBS.table.name
-    small._execute(
+    sqlite_harness._execute(
         f"CREATE TRIGGER late BEFORE DELETE ON {jobs} WHEN OLD.kind = 'server.image'"
         " BEGIN SELECT RAISE(ABORT, 'not yet'); END"
     )
-    with small.at_work() as call_hosts:
+    with sqlite_harness.at_work() as call_hosts:
         call_hosts()
         action = {"createImage": {"name": "kept"}}
-        image_id = small.call("POST", f"/servers/{server_id}/action", action).body["image_id"]
-        small.wait_for(lambda: small.images.all_images[image_id].status == "active")
-    small._execute("DROP TRIGGER late")
+        image_id = sqlite_harness.call("POST", f"/servers/{server_id}/action", action).body[
+            "image_id"
+        ]
+        sqlite_harness.wait_for(
+            lambda: sqlite_harness.images.all_images[image_id].status == "active"
+        )
+    sqlite_harness._execute("DROP TRIGGER late")
     if end == "delete":
-        assert small.call("DELETE", f"/servers/{server_id}").status == 204
+        assert sqlite_harness.call("DELETE", f"/servers/{server_id}").status == 204
     else:
-        small.admin("POST", f"/servers/{server_id}/action", {"os-resetState": {"state": "active"}})
-    small.run_until_idle()
-    assert small.images.all_images[image_id].status == "active"
-    assert small.volumes.snapshots == {}
+        sqlite_harness.admin(
+            "POST", f"/servers/{server_id}/action", {"os-resetState": {"state": "active"}}
+        )
+    sqlite_harness.run_until_idle()
+    assert sqlite_harness.images.all_images[image_id].status == "active"
+    assert sqlite_harness.volumes.snapshots == {}
 
 
-def test_detach_cancels_a_pending_attach(small: ComputeHarness) -> None:
+def test_detach_cancels_a_pending_attach(sqlite_harness: ComputeHarness) -> None:
     """The guest never gets the device, so later operations would wait for minutes."""
-    server_id, volume = small.boot()["id"], small.volumes.add()
+    server_id, volume = sqlite_harness.boot()["id"], sqlite_harness.volumes.add()
     path, nics = f"/servers/{server_id}/os-volume_attachments", f"/servers/{server_id}/os-interface"
-    small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
-    reply = small.call("POST", nics, {"interfaceAttachment": {"net_id": NETWORK}})
+    sqlite_harness.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
+    reply = sqlite_harness.call("POST", nics, {"interfaceAttachment": {"net_id": NETWORK}})
     port_id = reply.body["interfaceAttachment"]["port_id"]
     for device_path in (f"{path}/{volume.id}", f"{nics}/{port_id}"):
-        assert small.call("DELETE", device_path).status == 202
-    waiting = {job["kind"] for job in small.volumes.rows(servers.JOBS.table)}
+        assert sqlite_harness.call("DELETE", device_path).status == 202
+    waiting = {job["kind"] for job in sqlite_harness.volumes.rows(servers.JOBS.table)}
     assert waiting == {"disk.detach", "nic.detach"}
-    small.run_until_idle()
-    assert small.volumes.all_volumes[volume.id].status == "available"
-    assert port_id not in small.networks.ports
-    assert len(machine_of(small, server_id).disks) == 1
+    sqlite_harness.run_until_idle()
+    assert sqlite_harness.volumes.all_volumes[volume.id].status == "available"
+    assert port_id not in sqlite_harness.networks.ports
+    assert len(machine_of(sqlite_harness, server_id).disks) == 1
 
 
-def test_agent_with_lost_state_does_not_repeat_reboots(small: ComputeHarness) -> None:
+def test_agent_with_lost_state_does_not_repeat_reboots(sqlite_harness: ComputeHarness) -> None:
     """This can happen when its data directory is restored from an older copy."""
-    server_id = small.boot()["id"]
-    small.act(server_id, "reboot", {"type": "HARD"})
-    host, boots = small.show(server_id)["OS-EXT-SRV-ATTR:host"], machine_of(small, server_id).boots
-    commands = CommandLog(small.directory / "other.json")
-    agent = Agent(host, small.fakes[host], small.apis[host], commands)
+    server_id = sqlite_harness.boot()["id"]
+    sqlite_harness.act(server_id, "reboot", {"type": "HARD"})
+    host, boots = (
+        sqlite_harness.show(server_id)["OS-EXT-SRV-ATTR:host"],
+        machine_of(sqlite_harness, server_id).boots,
+    )
+    commands = CommandLog(sqlite_harness.directory / "other.json")
+    agent = Agent(host, sqlite_harness.fakes[host], sqlite_harness.apis[host], commands)
 
     async def live() -> None:
         task = asyncio.create_task(agent.run_forever())
@@ -129,29 +140,33 @@ def test_agent_with_lost_state_does_not_repeat_reboots(small: ComputeHarness) ->
         assert agent.observed
         task.cancel()
 
-    small.run(live())
-    assert machine_of(small, server_id).boots == boots
+    sqlite_harness.run(live())
+    assert machine_of(sqlite_harness, server_id).boots == boots
 
 
 @pytest.mark.parametrize("lost", [True, False])
 def test_server_starts_only_after_its_disk_is_reconnected(
-    small: ComputeHarness, *, lost: bool
+    sqlite_harness: ComputeHarness, *, lost: bool
 ) -> None:
     """The disk lost its connection through a dead node or a failed operation.
 
     A guest that boots without its disk does not look for it again.
     """
-    server_id = small.boot()["id"]
-    (attachment_id,) = small.volumes.attachments
+    server_id = sqlite_harness.boot()["id"]
+    (attachment_id,) = sqlite_harness.volumes.attachments
     table, row_id = (attachments.TABLE, attachment_id) if lost else (servers.DISKS, "")
     if not lost:
-        small.act(server_id, "os-stop")
-        (row_id,) = (disk["id"] for disk in small.volumes.rows(table))
-    small.volumes.do(lambda db: rows.update(db, table, row_id, {"connection": None}))
-    daemon: Any = small.volumes.service.nodes.exports("")
-    original, machine, starts = daemon.open, machine_of(small, server_id), list[tuple[str, ...]]()
+        sqlite_harness.act(server_id, "os-stop")
+        (row_id,) = (disk["id"] for disk in sqlite_harness.volumes.rows(table))
+    sqlite_harness.volumes.transact(lambda db: rows.update(db, table, row_id, {"connection": None}))
+    daemon: Any = sqlite_harness.volumes.service.nodes.exports("")
+    original, machine, starts = (
+        daemon.open,
+        machine_of(sqlite_harness, server_id),
+        list[tuple[str, ...]](),
+    )
 
-    host = small.fakes[small.show(server_id)["OS-EXT-SRV-ATTR:host"]]
+    host = sqlite_harness.fakes[sqlite_harness.show(server_id)["OS-EXT-SRV-ATTR:host"]]
     host.failing["start"] = Unavailable("Away", "nobody serves the disk")
 
     async def open_late(*args: Any, **options: Any) -> Any:
@@ -162,118 +177,128 @@ def test_server_starts_only_after_its_disk_is_reconnected(
         return await original(*args, **options)
 
     daemon.open = open_late
-    small.act(server_id, "reboot", {"type": "HARD"})
-    assert small.status(server_id) == "ACTIVE"
+    sqlite_harness.act(server_id, "reboot", {"type": "HARD"})
+    assert sqlite_harness.status(server_id) == "ACTIVE"
     assert [*starts, machine.boot_disks] == [(attachment_id,), (attachment_id,)]
-    (row,) = small.volumes.rows(attachments.TABLE)
+    (row,) = sqlite_harness.volumes.rows(attachments.TABLE)
     assert row["connection"]["data"]["node"] == "node1"
 
 
-def test_host_reports_are_processed_in_order(small: ComputeHarness) -> None:
+def test_host_reports_are_processed_in_order(sqlite_harness: ComputeHarness) -> None:
     """Processing an old "stopped" report after "running" would stop the server."""
-    server_id = small.boot()["id"]
-    host = small.show(server_id)["OS-EXT-SRV-ATTR:host"]
-    small.act(server_id, "os-stop")
-    stopped = small.agents[host]._last_report
+    server_id = sqlite_harness.boot()["id"]
+    host = sqlite_harness.show(server_id)["OS-EXT-SRV-ATTR:host"]
+    sqlite_harness.act(server_id, "os-stop")
+    stopped = sqlite_harness.agents[host]._last_report
     assert stopped is not None
     started = replace(stopped.servers[0], power="running", command_done=2)
     running = replace(stopped, servers=(started,))
-    original = small.database.read
+    original = sqlite_harness.database.read
     release = asyncio.Event()
 
     @contextlib.asynccontextmanager
     async def read() -> AsyncIterator[Connection]:
         """Delay the first read, so that the second report could overtake it."""
-        small.database.read = original  # type: ignore[method-assign]
+        sqlite_harness.database.read = original  # type: ignore[method-assign]
         await release.wait()
         async with original() as db:
             yield db
 
     def report(host_report: Any) -> asyncio.Future[Any]:
-        headers = {b"host": b"cloud.test", b"x-auth-token": small.token("service").encode()}
+        headers = {
+            b"host": b"cloud.test",
+            b"x-auth-token": sqlite_harness.token("service").encode(),
+        }
         request = Request("POST", f"/compute/host/{host}", "", headers)
         request.body.feed(msgspec.json.encode(host_report))
         request.body.finish()
-        return asyncio.ensure_future(small.app.handle(request))
+        return asyncio.ensure_future(sqlite_harness.app.handle(request))
 
     async def both() -> list[int]:
-        small.database.read = read  # type: ignore[method-assign]
+        sqlite_harness.database.read = read  # type: ignore[method-assign]
         reports = [report(stopped), report(running)]
         await asyncio.wait(reports, timeout=0.1)
         release.set()
         return [(await pending).status for pending in reports]
 
-    with small.at_work():
-        assert small.call("POST", f"/servers/{server_id}/action", {"os-start": None}).status == 202
-        assert small.run(both()) == [204, 204]
-        small.rest()
-    assert small.status(server_id) == "ACTIVE"
+    with sqlite_harness.at_work():
+        assert (
+            sqlite_harness.call("POST", f"/servers/{server_id}/action", {"os-start": None}).status
+            == 202
+        )
+        assert sqlite_harness.run(both()) == [204, 204]
+        sqlite_harness.wait_for_jobs()
+    assert sqlite_harness.status(server_id) == "ACTIVE"
 
 
 @pytest.mark.parametrize("state", ["error", "active"])
 def test_reset_state_cancels_a_build_and_frees_its_resources(
-    small: ComputeHarness, state: str
+    sqlite_harness: ComputeHarness, state: str
 ) -> None:
     """The user's volume is available again, and the unbuilt server cannot be started."""
-    volume = small.volumes.add()
+    volume = sqlite_harness.volumes.add()
     disks = [
         {"boot_index": 0, "uuid": IMAGE, "source_type": "image", "destination_type": "local"},
         {"uuid": volume.id, "source_type": "volume", "destination_type": "volume"},
     ]
-    server_id = small.begin(block_device_mapping_v2=disks)
+    server_id = sqlite_harness.begin(block_device_mapping_v2=disks)
     reset = {"os-resetState": {"state": state}}
-    assert small.admin("POST", f"/servers/{server_id}/action", reset).status == 202
-    refused = small.call("POST", f"/servers/{server_id}/action", {"reboot": {"type": "HARD"}})
+    assert sqlite_harness.admin("POST", f"/servers/{server_id}/action", reset).status == 202
+    refused = sqlite_harness.call(
+        "POST", f"/servers/{server_id}/action", {"reboot": {"type": "HARD"}}
+    )
     assert refused.status == 409
-    small.run_until_idle()
-    assert small.status(server_id) == state.upper()
-    assert list(small.volumes.all_volumes) == [volume.id]
-    assert small.volumes.all_volumes[volume.id].status == "available"
-    assert (small.volumes.attachments, small.networks.ports) == ({}, {})
+    sqlite_harness.run_until_idle()
+    assert sqlite_harness.status(server_id) == state.upper()
+    assert list(sqlite_harness.volumes.all_volumes) == [volume.id]
+    assert sqlite_harness.volumes.all_volumes[volume.id].status == "available"
+    assert (sqlite_harness.volumes.attachments, sqlite_harness.networks.ports) == ({}, {})
 
 
-def test_reset_state_does_not_cancel_a_volume_attach(small: ComputeHarness) -> None:
-    server_id, volume = small.boot()["id"], small.volumes.add()
+def test_reset_state_does_not_cancel_a_volume_attach(sqlite_harness: ComputeHarness) -> None:
+    server_id, volume = sqlite_harness.boot()["id"], sqlite_harness.volumes.add()
     path = f"/servers/{server_id}/os-volume_attachments"
-    small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
-    small.act(server_id, "os-resetState", {"state": "active"}, who="admin")
-    assert small.volumes.all_volumes[volume.id].status == "in-use"
+    sqlite_harness.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
+    sqlite_harness.act(server_id, "os-resetState", {"state": "active"}, who="admin")
+    assert sqlite_harness.volumes.all_volumes[volume.id].status == "in-use"
 
 
-def test_reset_state_leaves_one_claim_after_a_resize(small: ComputeHarness) -> None:
+def test_reset_state_leaves_one_claim_after_a_resize(sqlite_harness: ComputeHarness) -> None:
     """During a resize or before its confirmation, a reset makes reverting impossible."""
-    server_id = small.boot()["id"]
+    server_id = sqlite_harness.boot()["id"]
 
     def claimed() -> int:
-        body = small.admin("GET", "/os-hypervisors/statistics", version="2.80").body
+        body = sqlite_harness.admin("GET", "/os-hypervisors/statistics", version="2.80").body
         return int(body["hypervisor_statistics"]["vcpus_used"])
 
     for settles in (False, True):
-        small.call("POST", f"/servers/{server_id}/action", {"resize": {"flavorRef": "2"}})
+        sqlite_harness.call("POST", f"/servers/{server_id}/action", {"resize": {"flavorRef": "2"}})
         if settles:
-            small.run_until_idle()
+            sqlite_harness.run_until_idle()
         assert claimed() == 2
-        small.act(server_id, "os-resetState", {"state": "active"}, who="admin")
-        assert (small.status(server_id), claimed()) == ("ACTIVE", 1)
-    assert small.show(server_id)["flavor"]["original_name"] == "f2"
+        sqlite_harness.act(server_id, "os-resetState", {"state": "active"}, who="admin")
+        assert (sqlite_harness.status(server_id), claimed()) == ("ACTIVE", 1)
+    assert sqlite_harness.show(server_id)["flavor"]["original_name"] == "f2"
 
 
-def test_second_reboot_supersedes_the_first(small: ComputeHarness) -> None:
+def test_second_reboot_supersedes_the_first(sqlite_harness: ComputeHarness) -> None:
     """The first job ends, so that its timeout cannot undo the second reboot."""
-    server_id = small.boot()["id"]
+    server_id = sqlite_harness.boot()["id"]
     for kind in ("SOFT", "HARD"):
         action = {"reboot": {"type": kind}}
-        assert small.call("POST", f"/servers/{server_id}/action", action).status == 202
-    assert small.run(small._pending()) == 1
-    small.run_until_idle()
-    assert small.status(server_id) == "ACTIVE"
-    actions = small.call("GET", f"/servers/{server_id}/os-instance-actions").body["instanceActions"]
+        assert sqlite_harness.call("POST", f"/servers/{server_id}/action", action).status == 202
+    assert sqlite_harness.run(sqlite_harness._pending()) == 1
+    sqlite_harness.run_until_idle()
+    assert sqlite_harness.status(server_id) == "ACTIVE"
+    actions = sqlite_harness.call("GET", f"/servers/{server_id}/os-instance-actions").body[
+        "instanceActions"
+    ]
     assert [entry["message"] for entry in actions if entry["action"] == "reboot"] == [None, "Error"]
 
 
-def test_export_opened_after_server_deletion_is_closed(small: ComputeHarness) -> None:
+def test_export_opened_after_server_deletion_is_closed(sqlite_harness: ComputeHarness) -> None:
     """The deletion closed the export before the delayed open had completed."""
-    daemon: Any = small.volumes.service.nodes.exports("")
+    daemon: Any = sqlite_harness.volumes.service.nodes.exports("")
     original, open_started, release = daemon.open, asyncio.Event(), asyncio.Event()
 
     async def open_late(*args: Any, **options: Any) -> Any:
@@ -282,122 +307,122 @@ def test_export_opened_after_server_deletion_is_closed(small: ComputeHarness) ->
         return await original(*args, **options)
 
     daemon.open = open_late
-    with small.at_work() as call_hosts:
+    with sqlite_harness.at_work() as call_hosts:
         call_hosts()
-        server_id = small.begin()
-        small.run(open_started.wait())
-        assert small.call("DELETE", f"/servers/{server_id}").status == 204
-        small.wait_for(lambda: "export.close" in small.steps.names)
+        server_id = sqlite_harness.begin()
+        sqlite_harness.run(open_started.wait())
+        assert sqlite_harness.call("DELETE", f"/servers/{server_id}").status == 204
+        sqlite_harness.wait_for(lambda: "export.close" in sqlite_harness.steps.names)
         release.set()
-        small.rest()
-        small.wait_for(lambda: "export.opened" in small.steps.names)
-        small.wait_for(lambda: not daemon.open_exports)
-    assert small.status(server_id) == "gone"
+        sqlite_harness.wait_for_jobs()
+        sqlite_harness.wait_for(lambda: "export.opened" in sqlite_harness.steps.names)
+        sqlite_harness.wait_for(lambda: not daemon.open_exports)
+    assert sqlite_harness.status(server_id) == "gone"
 
 
-def test_concurrent_power_commands_are_both_kept(small: ComputeHarness) -> None:
+def test_concurrent_power_commands_are_both_kept(sqlite_harness: ComputeHarness) -> None:
     """A disk resize is queued just as a job requests a start; the guest gets both."""
-    server_id = small.boot()["id"]
-    original = small.database.write
+    server_id = sqlite_harness.boot()["id"]
+    original = sqlite_harness.database.write
 
     async def command(kind: str) -> None:
         async with original() as db:
             columns = servers.power_request_columns(
                 await servers.get(db, server_id), "running", kind
             )
-            await servers.update(db, small.service, server_id, **columns)
+            await servers.update(db, sqlite_harness.service, server_id, **columns)
 
     @contextlib.asynccontextmanager
     async def write() -> AsyncIterator[Connection]:
         """Let a competing write commit first."""
-        small.database.write = original  # type: ignore[method-assign]
+        sqlite_harness.database.write = original  # type: ignore[method-assign]
         await command("resize_disk")
         async with original() as db:
             yield db
 
     async def start() -> list[str]:
         job_row = {"subject_id": server_id, "kind": "server.power", "parameters": {}}
-        small.database.write = write  # type: ignore[method-assign]
-        await ServerJob(small.service, job_row).request_power_state("running", "start")
-        async with small.database.read() as db:
+        sqlite_harness.database.write = write  # type: ignore[method-assign]
+        await ServerJob(sqlite_harness.service, job_row).request_power_state("running", "start")
+        async with sqlite_harness.database.read() as db:
             return [entry["kind"] for entry in (await servers.get(db, server_id))["commands"]]
 
-    assert small.run(start()) == ["resize_disk", "start"]
+    assert sqlite_harness.run(start()) == ["resize_disk", "start"]
 
 
-def claimed_vcpus(site: ComputeHarness) -> int:
-    body = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
+def claimed_vcpus(harness: ComputeHarness) -> int:
+    body = harness.admin("GET", "/os-hypervisors/statistics", version="2.80").body
     return int(body["hypervisor_statistics"]["vcpus_used"])
 
 
 @pytest.mark.parametrize("resized", [True, False])
 def test_reset_state_ends_a_resize_and_keeps_one_claim(
-    small: ComputeHarness, *, resized: bool
+    sqlite_harness: ComputeHarness, *, resized: bool
 ) -> None:
     """The resize can no longer be confirmed or reverted, so a claim would leak."""
-    server_id = small.boot()["id"]
+    server_id = sqlite_harness.boot()["id"]
     action = {"resize": {"flavorRef": "2"}}
-    assert small.call("POST", f"/servers/{server_id}/action", action).status == 202
+    assert sqlite_harness.call("POST", f"/servers/{server_id}/action", action).status == 202
     if resized:
-        small.run_until_idle()
-        assert small.status(server_id) == "VERIFY_RESIZE"
-    assert claimed_vcpus(small) == 2
-    small.act(server_id, "os-resetState", {"state": "active"}, who="admin")
-    assert claimed_vcpus(small) == 1
-    assert small.status(server_id) == "ACTIVE"
-    host = small.show(server_id)["OS-EXT-SRV-ATTR:host"]
-    used = small.admin("GET", "/os-hypervisors/detail", version="2.80").body["hypervisors"]
+        sqlite_harness.run_until_idle()
+        assert sqlite_harness.status(server_id) == "VERIFY_RESIZE"
+    assert claimed_vcpus(sqlite_harness) == 2
+    sqlite_harness.act(server_id, "os-resetState", {"state": "active"}, who="admin")
+    assert claimed_vcpus(sqlite_harness) == 1
+    assert sqlite_harness.status(server_id) == "ACTIVE"
+    host = sqlite_harness.show(server_id)["OS-EXT-SRV-ATTR:host"]
+    used = sqlite_harness.admin("GET", "/os-hypervisors/detail", version="2.80").body["hypervisors"]
     assert [
         hypervisor["hypervisor_hostname"] for hypervisor in used if hypervisor["vcpus_used"]
     ] == [host]
-    assert small.act(server_id, "reboot", {"type": "HARD"}).status == 202
-    assert machine_of(small, server_id).power == "running"
+    assert sqlite_harness.act(server_id, "reboot", {"type": "HARD"}).status == 202
+    assert machine_of(sqlite_harness, server_id).power == "running"
 
 
-def test_reboot_leaves_rescue_mode_after_reset_state(small: ComputeHarness) -> None:
+def test_reboot_leaves_rescue_mode_after_reset_state(sqlite_harness: ComputeHarness) -> None:
     """A server that is no longer in the rescued state cannot be unrescued."""
-    server_id = small.boot()["id"]
-    original_disks = machine_of(small, server_id).domain.disks
-    small.act(server_id, "rescue", {})
-    small.act(server_id, "os-resetState", {"state": "active"}, who="admin")
-    small.act(server_id, "reboot", {"type": "HARD"})
-    assert small.status(server_id) == "ACTIVE"
-    assert machine_of(small, server_id).domain.disks == original_disks
-    assert len(small.volumes.all_volumes) == 1
+    server_id = sqlite_harness.boot()["id"]
+    original_disks = machine_of(sqlite_harness, server_id).domain.disks
+    sqlite_harness.act(server_id, "rescue", {})
+    sqlite_harness.act(server_id, "os-resetState", {"state": "active"}, who="admin")
+    sqlite_harness.act(server_id, "reboot", {"type": "HARD"})
+    assert sqlite_harness.status(server_id) == "ACTIVE"
+    assert machine_of(sqlite_harness, server_id).domain.disks == original_disks
+    assert len(sqlite_harness.volumes.all_volumes) == 1
 
 
-def test_reset_state_cancels_a_rebuild_and_deletes_its_disk(small: ComputeHarness) -> None:
+def test_reset_state_cancels_a_rebuild_and_deletes_its_disk(sqlite_harness: ComputeHarness) -> None:
     """The new disk would share the old one's device name and prevent every start."""
-    server_id = small.boot()["id"]
-    original_disks = machine_of(small, server_id).domain.disks
+    server_id = sqlite_harness.boot()["id"]
+    original_disks = machine_of(sqlite_harness, server_id).domain.disks
     other = "11111111-0000-4000-8000-000000000002"
-    small.images.add(other, name="other", properties={"hw_firmware_type": "uefi"})
+    sqlite_harness.images.add(other, name="other", properties={"hw_firmware_type": "uefi"})
     rebuild = {"rebuild": {"imageRef": other}}
-    assert small.call("POST", f"/servers/{server_id}/action", rebuild).status == 202
-    small.act(server_id, "os-resetState", {"state": "active"}, who="admin")
-    small.act(server_id, "reboot", {"type": "HARD"})
-    assert small.status(server_id) == "ACTIVE"
-    assert machine_of(small, server_id).domain.disks == original_disks
-    assert machine_of(small, server_id).domain.firmware == ""
-    assert small.show(server_id)["image"]["id"] == IMAGE
-    assert len(small.volumes.all_volumes) == 1
+    assert sqlite_harness.call("POST", f"/servers/{server_id}/action", rebuild).status == 202
+    sqlite_harness.act(server_id, "os-resetState", {"state": "active"}, who="admin")
+    sqlite_harness.act(server_id, "reboot", {"type": "HARD"})
+    assert sqlite_harness.status(server_id) == "ACTIVE"
+    assert machine_of(sqlite_harness, server_id).domain.disks == original_disks
+    assert machine_of(sqlite_harness, server_id).domain.firmware == ""
+    assert sqlite_harness.show(server_id)["image"]["id"] == IMAGE
+    assert len(sqlite_harness.volumes.all_volumes) == 1
 
 
 @pytest.mark.parametrize("state", ["active", "error"])
 def test_shelved_server_can_be_unshelved_after_reset_state(
-    small: ComputeHarness, state: str
+    sqlite_harness: ComputeHarness, state: str
 ) -> None:
     """Without a host no other action is possible, and its disk is intact."""
-    server_id = small.boot()["id"]
-    small.act(server_id, "shelve")
-    small.act(server_id, "os-resetState", {"state": state}, who="admin")
-    assert small.act(server_id, "unshelve").status == 202
-    assert small.status(server_id) == "ACTIVE"
-    assert machine_of(small, server_id).power == "running"
-    assert [image.name for image in small.images.all_images.values()] == ["tiny"]
+    server_id = sqlite_harness.boot()["id"]
+    sqlite_harness.act(server_id, "shelve")
+    sqlite_harness.act(server_id, "os-resetState", {"state": state}, who="admin")
+    assert sqlite_harness.act(server_id, "unshelve").status == 202
+    assert sqlite_harness.status(server_id) == "ACTIVE"
+    assert machine_of(sqlite_harness, server_id).power == "running"
+    assert [image.name for image in sqlite_harness.images.all_images.values()] == ["tiny"]
 
 
-def boot_concurrently(site: ComputeHarness, *disks: dict[str, Any]) -> list[Reply]:
+def boot_concurrently(harness: ComputeHarness, *disks: dict[str, Any]) -> list[Reply]:
     """Create a server per disk, with all lookups done before the first write."""
     root_disk = {
         "boot_index": 0,
@@ -405,35 +430,38 @@ def boot_concurrently(site: ComputeHarness, *disks: dict[str, Any]) -> list[Repl
         "source_type": "image",
         "destination_type": "local",
     }
-    writer, request_tasks = site.database._writing, list[asyncio.Task[Any]]()
-    site.run(writer.__aenter__())
+    writer, request_tasks = harness.database._writing, list[asyncio.Task[Any]]()
+    harness.run(writer.__aenter__())
     for disk in disks:
         server = {"name": "one", "flavorRef": "1", "imageRef": IMAGE}
         body = {"server": {**server, "block_device_mapping_v2": [root_disk, disk]}}
-        headers = {b"host": b"cloud.test", b"x-auth-token": site.token("demo").encode()}
+        headers = {b"host": b"cloud.test", b"x-auth-token": harness.token("demo").encode()}
         headers[b"content-type"] = b"application/json"
         request = Request("POST", "/compute/v2.1/servers", "", headers)
         request.body.feed(msgspec.json.encode(body))
         request.body.finish()
-        request_tasks.append(site.loop.create_task(site.app.handle(request)))
-        site.wait_for(lambda: sum(map(len, writer._waiting.values())) == len(request_tasks))
-    site.run(writer.__aexit__())
-    return [reply_of(site.run(task)) for task in request_tasks]
+        request_tasks.append(harness.loop.create_task(harness.app.handle(request)))
+        harness.wait_for(lambda: sum(map(len, writer._waiting.values())) == len(request_tasks))
+    harness.run(writer.__aexit__())
+    return [reply_of(harness.run(task)) for task in request_tasks]
 
 
 def test_second_concurrent_boot_with_same_volume_is_rejected(
-    small: ComputeHarness,
+    sqlite_harness: ComputeHarness,
 ) -> None:
     """The rejected server leaves nothing, and its `delete_on_termination` is ignored."""
-    volume = small.volumes.add()
+    volume = sqlite_harness.volumes.add()
     disk = {"uuid": volume.id, "source_type": "volume", "destination_type": "volume"}
-    first, second = boot_concurrently(small, disk, {**disk, "delete_on_termination": True})
+    first, second = boot_concurrently(sqlite_harness, disk, {**disk, "delete_on_termination": True})
     assert (first.status, second.status) == (202, 409)
-    small.run_until_idle()
-    (server,) = small.call("GET", "/servers/detail").body["servers"]
-    assert (server["status"], small.volumes.all_volumes[volume.id].status) == ("ACTIVE", "in-use")
-    assert small.call("DELETE", f"/servers/{server['id']}").status == 204
-    small.run_until_idle()
-    assert {remaining.id: remaining.status for remaining in small.volumes.all_volumes.values()} == {
-        volume.id: "available"
-    }
+    sqlite_harness.run_until_idle()
+    (server,) = sqlite_harness.call("GET", "/servers/detail").body["servers"]
+    assert (server["status"], sqlite_harness.volumes.all_volumes[volume.id].status) == (
+        "ACTIVE",
+        "in-use",
+    )
+    assert sqlite_harness.call("DELETE", f"/servers/{server['id']}").status == 204
+    sqlite_harness.run_until_idle()
+    assert {
+        remaining.id: remaining.status for remaining in sqlite_harness.volumes.all_volumes.values()
+    } == {volume.id: "available"}

@@ -19,10 +19,10 @@ PUBLIC_ROUTES = {("GET", "/"), ("GET", "/v2.1")}
 RULE_LABELS = {PUBLIC: "none (public)", OWN: "any valid token"}
 
 
-def test_every_route_has_an_existing_policy_rule(shared: ComputeHarness) -> None:
+def test_every_route_has_an_existing_policy_rule(shared_harness: ComputeHarness) -> None:
     """Each public route must be listed explicitly in `PUBLIC_ROUTES`."""
     rule_names = {rule.name for rule in RULES}
-    for route in (*shared.app.table.routes, *placement_routes(shared.service)[1:]):
+    for route in (*shared_harness.app.table.routes, *placement_routes(shared_harness.service)[1:]):
         if route.rule == PUBLIC:
             assert (route.method, route.path) in PUBLIC_ROUTES, route
         elif route.rule != OWN:
@@ -32,34 +32,38 @@ def test_every_route_has_an_existing_policy_rule(shared: ComputeHarness) -> None
             assert {action.rule for action in inner.actions.values()} <= rule_names
 
 
-def test_non_public_routes_require_a_token(shared: ComputeHarness) -> None:
-    for route in shared.app.table.routes:
+def test_non_public_routes_require_a_token(shared_harness: ComputeHarness) -> None:
+    for route in shared_harness.app.table.routes:
         if route.rule == PUBLIC:
             continue
         path = route.path.replace("{", "").replace("}", "")
-        assert shared.call(route.method, path, who=None, prefix="/compute").status == 401, route
+        assert shared_harness.call(route.method, path, who=None, prefix="/compute").status == 401, (
+            route
+        )
 
 
-def test_admin_routes_reject_other_users(shared: ComputeHarness) -> None:
+def test_admin_routes_reject_other_users(shared_harness: ComputeHarness) -> None:
     """The response is 403, or 400 or 404 for a missing resource, but never a success."""
     admin_rules = {rule.name for rule in RULES if rule.check == "rule:context_is_admin"}
-    for route in shared.app.table.routes:
+    for route in shared_harness.app.table.routes:
         if route.rule in admin_rules and "{url_project}" not in route.path:
             path = route.path.replace("{", "").replace("}", "")
             for version in ("2.1", "2.96"):
-                reply = shared.call(route.method, path, {}, prefix="/compute", version=version)
+                reply = shared_harness.call(
+                    route.method, path, {}, prefix="/compute", version=version
+                )
                 assert reply.status in {400, 403, 404, 501}, (route, reply)
 
 
-def test_host_routes_require_the_service_role(shared: ComputeHarness) -> None:
+def test_host_routes_require_the_service_role(shared_harness: ComputeHarness) -> None:
     """A tenant can neither impersonate a host nor read another guest's metadata."""
     for method, path in (
         ("GET", "/host/host1"),
         ("POST", "/host/host1"),
         ("GET", "/metadata/x/openstack"),
     ):
-        assert shared.call(method, path, {}, prefix="/compute").status == 403
-        assert shared.call(method, path, {}, prefix="/compute", who="service").status in {
+        assert shared_harness.call(method, path, {}, prefix="/compute").status == 403
+        assert shared_harness.call(method, path, {}, prefix="/compute", who="service").status in {
             200,
             400,
             404,
@@ -69,35 +73,37 @@ def test_host_routes_require_the_service_role(shared: ComputeHarness) -> None:
 @pytest.mark.parametrize(
     ("version", "status"), [(None, 200), ("2.1", 200), ("latest", 200), ("2.97", 406), ("x", 400)]
 )
-def test_microversion_negotiation(shared: ComputeHarness, version: str | None, status: int) -> None:
-    reply = shared.call("GET", "/servers", version=version)
+def test_microversion_negotiation(
+    shared_harness: ComputeHarness, version: str | None, status: int
+) -> None:
+    reply = shared_harness.call("GET", "/servers", version=version)
     assert reply.status == status
     if status == 200:
         assert reply.headers["x-openstack-nova-api-version"].startswith("2.")
 
 
-def test_other_projects_cannot_access_a_server(small: ComputeHarness) -> None:
+def test_other_projects_cannot_access_a_server(sqlite_harness: ComputeHarness) -> None:
     """Every operation on another project's server is rejected, normally with 404."""
-    server_id = small.boot()["id"]
-    for route in small.app.table.routes:
+    server_id = sqlite_harness.boot()["id"]
+    for route in sqlite_harness.app.table.routes:
         if "{server_id}" in route.path and route.path.startswith("/v2.1/servers"):
             path = route.path.replace("{server_id}", server_id).replace("{", "").replace("}", "")
             body = {"os-stop": None} if path.endswith("/action") else {}
-            reply = small.call(route.method, path, body, who="other", prefix="/compute")
+            reply = sqlite_harness.call(route.method, path, body, who="other", prefix="/compute")
             assert reply.status in {400, 403, 404}, (route, reply)
-    assert small.status(server_id) == "ACTIVE"
+    assert sqlite_harness.status(server_id) == "ACTIVE"
 
 
-def test_readers_cannot_modify_servers(small: ComputeHarness) -> None:
-    server_id = small.boot()["id"]
-    assert small.call("GET", f"/servers/{server_id}", who="demo:reader").status == 200
-    assert small.call("DELETE", f"/servers/{server_id}", who="demo:reader").status == 403
-    assert small.act(server_id, "os-stop", who="demo:reader").status == 403
+def test_readers_cannot_modify_servers(sqlite_harness: ComputeHarness) -> None:
+    server_id = sqlite_harness.boot()["id"]
+    assert sqlite_harness.call("GET", f"/servers/{server_id}", who="demo:reader").status == 200
+    assert sqlite_harness.call("DELETE", f"/servers/{server_id}", who="demo:reader").status == 403
+    assert sqlite_harness.act(server_id, "os-stop", who="demo:reader").status == 403
 
 
 @pytest.mark.parametrize("raw", [b"", b"[]", b"{", b'{"server": 1}', b"\xff", b"[" * 100_000])
-def test_malformed_bodies_return_400(shared: ComputeHarness, raw: bytes) -> None:
-    reply = shared.call("POST", "/servers", raw=raw)
+def test_malformed_bodies_return_400(shared_harness: ComputeHarness, raw: bytes) -> None:
+    reply = shared_harness.call("POST", "/servers", raw=raw)
     assert reply.status == 400
     assert reply.body["badRequest"]["message"]
 
@@ -107,10 +113,10 @@ def format_table_row(route: Route | Action, operation: str) -> str:
     return f"| `{operation}` | {since} | {RULE_LABELS.get(route.rule, f'`{route.rule}`')} |"
 
 
-def served_operation_rows(site: ComputeHarness) -> list[str]:
+def served_operation_rows(harness: ComputeHarness) -> list[str]:
     """Return the documentation table row of each operation and each named action."""
     table_rows = []
-    for route in site.app.table.routes:
+    for route in harness.app.table.routes:
         if "{url_project}" in route.path or "{s0}" in route.path:
             continue
         operation = f"{route.method} {route.path}"
@@ -122,17 +128,19 @@ def served_operation_rows(site: ComputeHarness) -> list[str]:
             ]
         else:
             table_rows.append(format_table_row(route, operation))
-    for route in placement_routes(site.service):
+    for route in placement_routes(harness.service):
         since = version_text(max(route.since, (1, 0)))
         rule = RULE_LABELS.get(route.rule, f"`{route.rule}`")
         table_rows.append(f"| `{route.method} /placement{route.path}` | {since} | {rule} |")
     return sorted(table_rows)
 
 
-def test_conformance_page_lists_exactly_the_served_operations(shared: ComputeHarness) -> None:
+def test_conformance_page_lists_exactly_the_served_operations(
+    shared_harness: ComputeHarness,
+) -> None:
     page = (DOCS / "reference/conformance-compute.md").read_text()
     listed = [line for line in page.splitlines() if line.startswith("| `") and " /" in line[:14]]
-    assert sorted(listed) == served_operation_rows(shared)
+    assert sorted(listed) == served_operation_rows(shared_harness)
     assert f"{len(listed)} operations" in page
 
 

@@ -26,16 +26,20 @@ from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS, ComputeHarne
 class Client:
     """A service with its own policy that calls `ServerAPI` for a user."""
 
-    def __init__(self, site: ComputeHarness, project: str = "demo", role: str = "member") -> None:
-        self.site, self.api = site, ServerAPI(site.service)
+    def __init__(
+        self, harness: ComputeHarness, project: str = "demo", role: str = "member"
+    ) -> None:
+        self.harness, self.api = harness, ServerAPI(harness.service)
         identity = Identity(user_id="u" * 32, project_id=PROJECTS[project], roles=(role, "reader"))
-        policy = Policy((), site.directory / "caller.yaml")
+        policy = Policy((), harness.directory / "caller.yaml")
         self.context = RequestContext(policy, identity, rule="caller:create")
 
     def call(self, method: Callable[..., Awaitable[Any]], *args: Any, **options: Any) -> Any:
         """Call a method in its own transaction, then run the resulting jobs."""
-        result = self.site.volumes.do(lambda db: method(db, self.context, *args, **options))
-        self.site.run_until_idle()
+        result = self.harness.volumes.transact(
+            lambda db: method(db, self.context, *args, **options)
+        )
+        self.harness.run_until_idle()
         return result
 
     def create(self, **fields: Any) -> list[Server]:
@@ -56,21 +60,21 @@ def assert_raises_exactly(error_type: type[Refused], text: str, act: Callable[[]
     assert type(raised.value) is error_type
 
 
-def test_server_lifecycle(site: ComputeHarness) -> None:
-    client = Client(site)
+def test_server_lifecycle(harness: ComputeHarness) -> None:
+    client = Client(harness)
     api = client.api
     [created] = client.create(networks=[NetworkRequest(NETWORK)], metadata={"role": "primary"})
     assert created.status == "BUILD"
     server = client.get(created.id)
     assert (server.status, server.metadata) == ("ACTIVE", {"role": "primary"})
-    assert server.port_ids == list(site.networks.ports)
+    assert server.port_ids == list(harness.networks.ports)
     assert client.status_after(api.stop, server.id) == "SHUTOFF"
     assert client.status_after(api.start, server.id) == "ACTIVE"
     assert client.status_after(api.reboot, server.id, hard=True) == "ACTIVE"
     assert client.status_after(api.resize, server.id, "2") == "VERIFY_RESIZE"
     assert client.status_after(api.confirm_resize, server.id) == "ACTIVE"
     assert client.get(server.id).flavor_id == "2"
-    volume = site.volumes.add()
+    volume = harness.volumes.add()
     assert client.call(api.attach_volume, server.id, volume.id) == "vdb"
     assert client.get(server.id).volumes == {"vdb": volume.id}
     client.call(api.detach_volume, server.id, volume.id)
@@ -80,8 +84,8 @@ def test_server_lifecycle(site: ComputeHarness) -> None:
     assert not client.context.allowed, "compute's checks must not count as the caller's own"
 
 
-def test_create_several_volume_backed_servers(small: ComputeHarness) -> None:
-    client = Client(small)
+def test_create_several_volume_backed_servers(sqlite_harness: ComputeHarness) -> None:
+    client = Client(sqlite_harness)
     root = BlockDevice("image", IMAGE, boot_index=0, size=1)
     first, second = client.create(image_id="", block_devices=[root], networks=[], min_count=2)
     listed = client.call(client.api.list)
@@ -93,8 +97,12 @@ def test_create_several_volume_backed_servers(small: ComputeHarness) -> None:
     assert client.call(client.api.list, [second.id]) == listed[1:]
 
 
-def test_errors_are_domain_errors(small: ComputeHarness) -> None:
-    owner, reader, stranger = Client(small), Client(small, role="reader"), Client(small, "other")
+def test_errors_are_domain_errors(sqlite_harness: ComputeHarness) -> None:
+    owner, reader, stranger = (
+        Client(sqlite_harness),
+        Client(sqlite_harness, role="reader"),
+        Client(sqlite_harness, "other"),
+    )
     api, [server] = owner.api, owner.create()
     assert_raises_exactly(Refused, "Flavor 9", lambda: owner.create(flavor_id="9"))
     assert_raises_exactly(Refused, "min_count", lambda: owner.create(min_count=0))
@@ -105,12 +113,14 @@ def test_errors_are_domain_errors(small: ComputeHarness) -> None:
     assert_raises_exactly(NotFound, server.id, lambda: stranger.call(api.delete, server.id))
     assert_raises_exactly(Conflict, "vm_state active", lambda: owner.call(api.start, server.id))
     assert stranger.call(api.list, [server.id]) == []
-    small.volumes.do(lambda db: servers.update(db, small.service, server.id, locked=True))
+    sqlite_harness.volumes.transact(
+        lambda db: servers.update(db, sqlite_harness.service, server.id, locked=True)
+    )
     assert_raises_exactly(Conflict, "is locked", lambda: owner.call(api.delete, server.id))
 
 
-def test_values_that_the_compute_api_rejects_are_refused(small: ComputeHarness) -> None:
-    client = Client(small)
+def test_values_that_the_compute_api_rejects_are_refused(sqlite_harness: ComputeHarness) -> None:
+    client = Client(sqlite_harness)
     cases: list[tuple[str, dict[str, Any]]] = [
         ("name", {"name": ""}),
         ("name", {"name": "x" * 256}),
@@ -133,27 +143,29 @@ def test_values_that_the_compute_api_rejects_are_refused(small: ComputeHarness) 
         assert_raises_exactly(Refused, text, partial(client.create, **fields))
     assert client.call(client.api.list) == []
     [server] = client.create(name="x" * 255, tags=("x" * 60,), user_data="A" * 65532)
-    attach = partial(client.call, client.api.attach_volume, server.id, small.volumes.add().id)
+    attach = partial(
+        client.call, client.api.attach_volume, server.id, sqlite_harness.volumes.add().id
+    )
     assert_raises_exactly(Refused, "tag", partial(attach, tag="x" * 61))
 
 
-def test_rollback_leaves_nothing(site: ComputeHarness) -> None:
-    client = Client(site)
+def test_rollback_leaves_nothing(harness: ComputeHarness) -> None:
+    client = Client(harness)
 
     async def create_and_fail(db: Connection) -> None:
         [server] = await client.api.create(db, client.context, ServerRequest("db", "1", IMAGE))
         assert server.port_ids
         raise Refused("CallerFailed")
 
-    site.service.woken.clear()
+    harness.service.woken.clear()
     with pytest.raises(Refused, match="CallerFailed"):
-        site.volumes.do(create_and_fail)
+        harness.volumes.transact(create_and_fail)
     tables = (servers.TABLE, servers.DISKS, servers.NICS, servers.ACTIONS, servers.JOBS.table)
     for table in (*tables, provider.allocation):
-        assert site.volumes.rows(table) == [], table.name
-    assert not site.networks.ports
-    assert not site.volumes.all_volumes
-    assert not site.service.woken.is_set()
+        assert harness.volumes.rows(table) == [], table.name
+    assert not harness.networks.ports
+    assert not harness.volumes.all_volumes
+    assert not harness.service.woken.is_set()
 
 
 def test_domain_code_does_not_read_the_microversion() -> None:

@@ -12,37 +12,41 @@ from core.errors import Refused
 from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
 
 
-def power_states(site: ComputeHarness) -> dict[str, str]:
+def power_states(harness: ComputeHarness) -> dict[str, str]:
     return {
         name: machine.power
-        for fake in site.fakes.values()
+        for fake in harness.fakes.values()
         for name, machine in fake.machines.items()
     }
 
 
 def test_server_boot_and_delete_leak_no_resources(
-    site: ComputeHarness,
+    harness: ComputeHarness,
 ) -> None:
     """Boot creates a hidden volume, attachment, port and claim. Delete frees them."""
-    row = site.boot(metadata={"a": "b"}, tags=["t"])
+    row = harness.boot(metadata={"a": "b"}, tags=["t"])
     assert row["status"] == "ACTIVE"
     assert row["addresses"]["private"][0]["addr"] == "10.0.0.2"
     assert row["os-extended-volumes:volumes_attached"] == []
-    assert power_states(site) == {row["id"]: "running"}
-    assert [attachment[2] for attachment in site.volumes.attachments.values()] == ["attached"]
-    usage = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
+    assert power_states(harness) == {row["id"]: "running"}
+    assert [attachment[2] for attachment in harness.volumes.attachments.values()] == ["attached"]
+    usage = harness.admin("GET", "/os-hypervisors/statistics", version="2.80").body
     assert usage["hypervisor_statistics"]["vcpus_used"] == 1
-    assert site.call("DELETE", f"/servers/{row['id']}").status == 204
-    site.run_until_idle()
-    assert site.status(row["id"]) == "gone"
-    assert power_states(site) == {}
-    assert (site.volumes.all_volumes, site.volumes.attachments, site.networks.ports) == ({}, {}, {})
-    usage = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
+    assert harness.call("DELETE", f"/servers/{row['id']}").status == 204
+    harness.run_until_idle()
+    assert harness.status(row["id"]) == "gone"
+    assert power_states(harness) == {}
+    assert (harness.volumes.all_volumes, harness.volumes.attachments, harness.networks.ports) == (
+        {},
+        {},
+        {},
+    )
+    usage = harness.admin("GET", "/os-hypervisors/statistics", version="2.80").body
     assert usage["hypervisor_statistics"]["vcpus_used"] == 0
 
 
-def test_power_actions_change_the_status(small: ComputeHarness) -> None:
-    name = small.boot()["id"]
+def test_power_actions_change_the_status(sqlite_harness: ComputeHarness) -> None:
+    name = sqlite_harness.boot()["id"]
     for action, body, status in (
         ("os-stop", None, "SHUTOFF"),
         ("os-start", None, "ACTIVE"),
@@ -53,199 +57,215 @@ def test_power_actions_change_the_status(small: ComputeHarness) -> None:
         ("reboot", {"type": "SOFT"}, "ACTIVE"),
         ("reboot", {"type": "HARD"}, "ACTIVE"),
     ):
-        assert small.act(name, action, body).status == 202, action
-        assert small.status(name) == status, action
-    machine = next(fake.machines[name] for fake in small.fakes.values() if name in fake.machines)
+        assert sqlite_harness.act(name, action, body).status == 202, action
+        assert sqlite_harness.status(name) == status, action
+    machine = next(
+        fake.machines[name] for fake in sqlite_harness.fakes.values() if name in fake.machines
+    )
     assert machine.boots == 4
-    refused = small.act(name, "os-start")
+    refused = sqlite_harness.act(name, "os-start")
     assert refused.status == 409
     assert "vm_state active" in refused.body["conflictingRequest"]["message"]
 
 
-def test_guest_that_powers_off_is_shutoff_and_stays_off(small: ComputeHarness) -> None:
-    name = small.boot()["id"]
-    fake = next(fake for fake in small.fakes.values() if name in fake.machines)
+def test_guest_that_powers_off_is_shutoff_and_stays_off(sqlite_harness: ComputeHarness) -> None:
+    name = sqlite_harness.boot()["id"]
+    fake = next(fake for fake in sqlite_harness.fakes.values() if name in fake.machines)
     fake.machines[name].power = "stopped"
-    host = small.show(name)["OS-EXT-SRV-ATTR:host"]
-    small.run(small.agents[host].reconcile_once())
-    assert small.status(name) == "SHUTOFF"
-    small.run(small.agents[host].reconcile_once())
+    host = sqlite_harness.show(name)["OS-EXT-SRV-ATTR:host"]
+    sqlite_harness.run(sqlite_harness.agents[host].reconcile_once())
+    assert sqlite_harness.status(name) == "SHUTOFF"
+    sqlite_harness.run(sqlite_harness.agents[host].reconcile_once())
     assert fake.machines[name].power == "stopped"
 
 
-def test_no_valid_host_fault_explains_each_hosts_shortfall(small: ComputeHarness) -> None:
+def test_no_valid_host_fault_explains_each_hosts_shortfall(sqlite_harness: ComputeHarness) -> None:
     sizes = {"name": "big", "id": "9", "ram": 65536, "vcpus": 2, "disk": 1}
-    small.admin("POST", "/flavors", {"flavor": sizes})
-    small.admin("PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"ram": -1}})
-    row = small.boot(flavorRef="9")
+    sqlite_harness.admin("POST", "/flavors", {"flavor": sizes})
+    sqlite_harness.admin("PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"ram": -1}})
+    row = sqlite_harness.boot(flavorRef="9")
     assert row["status"] == "ERROR"
     assert "host1: 65536 MB of RAM exceed the host's per-server maximum" in row["fault"]["message"]
-    assert small.networks.ports == {}
-    explanation = small.call("GET", f"/why/{row['id']}", who="service", prefix="/compute").body
+    assert sqlite_harness.networks.ports == {}
+    explanation = sqlite_harness.call(
+        "GET", f"/why/{row['id']}", who="service", prefix="/compute"
+    ).body
     assert {reason["filter"] for reason in explanation["reasons"]} == {"room"}
 
 
-def test_address_exhaustion_releases_all_resources(site: ComputeHarness) -> None:
-    site.networks.fill()
-    row = site.boot()
+def test_address_exhaustion_releases_all_resources(harness: ComputeHarness) -> None:
+    harness.networks.fill()
+    row = harness.boot()
     assert row["status"] == "ERROR"
     assert "No more IP addresses" in row["fault"]["message"]
-    assert (site.volumes.all_volumes, site.volumes.attachments, site.networks.ports) == ({}, {}, {})
-    assert power_states(site) == {}
+    assert (harness.volumes.all_volumes, harness.volumes.attachments, harness.networks.ports) == (
+        {},
+        {},
+        {},
+    )
+    assert power_states(harness) == {}
 
 
-def test_volume_attach_and_detach(small: ComputeHarness) -> None:
-    name = small.boot()["id"]
-    volume = small.volumes.add(size_gb=3)
+def test_volume_attach_and_detach(sqlite_harness: ComputeHarness) -> None:
+    name = sqlite_harness.boot()["id"]
+    volume = sqlite_harness.volumes.add(size_gb=3)
     path = f"/servers/{name}/os-volume_attachments"
-    reply = small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
+    reply = sqlite_harness.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
     assert reply.status == 200
     assert reply.body["volumeAttachment"]["device"] == "/dev/vdb"
-    small.run_until_idle()
-    assert small.volumes.all_volumes[volume.id].status == "in-use"
-    fake = next(fake for fake in small.fakes.values() if name in fake.machines)
+    sqlite_harness.run_until_idle()
+    assert sqlite_harness.volumes.all_volumes[volume.id].status == "in-use"
+    fake = next(fake for fake in sqlite_harness.fakes.values() if name in fake.machines)
     assert len(fake.machines[name].disks) == 2
-    assert small.call("DELETE", f"{path}/{volume.id}").status == 202
-    small.run_until_idle()
-    assert small.volumes.all_volumes[volume.id].status == "available"
+    assert sqlite_harness.call("DELETE", f"{path}/{volume.id}").status == 202
+    sqlite_harness.run_until_idle()
+    assert sqlite_harness.volumes.all_volumes[volume.id].status == "available"
     assert len(fake.machines[name].disks) == 1
 
 
-def test_interface_attach_and_detach(small: ComputeHarness) -> None:
-    name = small.boot()["id"]
+def test_interface_attach_and_detach(sqlite_harness: ComputeHarness) -> None:
+    name = sqlite_harness.boot()["id"]
     path = f"/servers/{name}/os-interface"
-    reply = small.call("POST", path, {"interfaceAttachment": {"net_id": NETWORK}})
+    reply = sqlite_harness.call("POST", path, {"interfaceAttachment": {"net_id": NETWORK}})
     assert reply.status == 200
-    small.run_until_idle()
-    assert len(small.show(name)["addresses"]["private"]) == 2
+    sqlite_harness.run_until_idle()
+    assert len(sqlite_harness.show(name)["addresses"]["private"]) == 2
     port_id = reply.body["interfaceAttachment"]["port_id"]
-    assert small.call("DELETE", f"{path}/{port_id}").status == 202
-    small.run_until_idle()
-    assert port_id not in small.networks.ports
-    assert len(small.show(name)["addresses"]["private"]) == 1
+    assert sqlite_harness.call("DELETE", f"{path}/{port_id}").status == 202
+    sqlite_harness.run_until_idle()
+    assert port_id not in sqlite_harness.networks.ports
+    assert len(sqlite_harness.show(name)["addresses"]["private"]) == 1
 
 
-def test_resize_can_be_reverted_until_confirmed(site: ComputeHarness) -> None:
-    name = site.boot()["id"]
-    assert site.act(name, "resize", {"flavorRef": "2"}).status == 202
-    assert site.status(name) == "VERIFY_RESIZE"
+def test_resize_can_be_reverted_until_confirmed(harness: ComputeHarness) -> None:
+    name = harness.boot()["id"]
+    assert harness.act(name, "resize", {"flavorRef": "2"}).status == 202
+    assert harness.status(name) == "VERIFY_RESIZE"
 
     def claimed() -> int:
-        body = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
+        body = harness.admin("GET", "/os-hypervisors/statistics", version="2.80").body
         return int(body["hypervisor_statistics"]["vcpus_used"])
 
     assert claimed() == 2
-    assert site.act(name, "revertResize").status == 202
-    assert site.show(name)["flavor"]["original_name"] == "f1"
+    assert harness.act(name, "revertResize").status == 202
+    assert harness.show(name)["flavor"]["original_name"] == "f1"
     assert claimed() == 1
-    site.act(name, "resize", {"flavorRef": "2"})
-    assert site.act(name, "confirmResize").status == 204
-    assert site.status(name) == "ACTIVE"
+    harness.act(name, "resize", {"flavorRef": "2"})
+    assert harness.act(name, "confirmResize").status == 204
+    assert harness.status(name) == "ACTIVE"
     assert claimed() == 1
-    assert len(power_states(site)) == 1
+    assert len(power_states(harness)) == 1
 
 
-def test_a_larger_flavor_enlarges_the_disk(small: ComputeHarness) -> None:
+def test_a_larger_flavor_enlarges_the_disk(sqlite_harness: ComputeHarness) -> None:
     """The disk keeps its larger size after the resize is reverted."""
     sizes = {"name": "large", "id": "9", "ram": 64, "vcpus": 1, "disk": 7}
-    small.admin("POST", "/flavors", {"flavor": sizes})
-    name = small.boot()["id"]
-    small.act(name, "resize", {"flavorRef": "9"})
-    assert small.status(name) == "VERIFY_RESIZE"
-    assert [volume.size_gb for volume in small.volumes.all_volumes.values()] == [7]
-    small.act(name, "revertResize")
-    assert small.status(name) == "ACTIVE"
-    assert [volume.size_gb for volume in small.volumes.all_volumes.values()] == [7]
+    sqlite_harness.admin("POST", "/flavors", {"flavor": sizes})
+    name = sqlite_harness.boot()["id"]
+    sqlite_harness.act(name, "resize", {"flavorRef": "9"})
+    assert sqlite_harness.status(name) == "VERIFY_RESIZE"
+    assert [volume.size_gb for volume in sqlite_harness.volumes.all_volumes.values()] == [7]
+    sqlite_harness.act(name, "revertResize")
+    assert sqlite_harness.status(name) == "ACTIVE"
+    assert [volume.size_gb for volume in sqlite_harness.volumes.all_volumes.values()] == [7]
 
 
-def test_resize_provides_the_flavors_ephemeral_and_swap_disks(small: ComputeHarness) -> None:
+def test_resize_provides_the_flavors_ephemeral_and_swap_disks(
+    sqlite_harness: ComputeHarness,
+) -> None:
     """Existing disks grow, missing ones are created, and none is duplicated."""
     for flavor_id, ephemeral, swap in (("7", 1, 0), ("8", 3, 512), ("9", 2, 0)):
         sizes = {"name": flavor_id, "id": flavor_id, "ram": 64, "vcpus": 1, "disk": 1}
         sizes |= {"OS-FLV-EXT-DATA:ephemeral": ephemeral, "swap": swap}
-        small.admin("POST", "/flavors", {"flavor": sizes})
-    name = small.boot(flavorRef="7")["id"]
+        sqlite_harness.admin("POST", "/flavors", {"flavor": sizes})
+    name = sqlite_harness.boot(flavorRef="7")["id"]
 
     def disk_state() -> tuple[list[int], int]:
         machine = next(
-            fake.machines[name] for fake in small.fakes.values() if name in fake.machines
+            fake.machines[name] for fake in sqlite_harness.fakes.values() if name in fake.machines
         )
-        return sorted(volume.size_gb for volume in small.volumes.all_volumes.values()), len(
-            machine.disks
-        )
+        return sorted(
+            volume.size_gb for volume in sqlite_harness.volumes.all_volumes.values()
+        ), len(machine.disks)
 
     assert disk_state() == ([1, 1], 2)
     for _ in range(2):
-        small.act(name, "resize", {"flavorRef": "8"})
-        assert small.status(name) == "VERIFY_RESIZE"
+        sqlite_harness.act(name, "resize", {"flavorRef": "8"})
+        assert sqlite_harness.status(name) == "VERIFY_RESIZE"
         assert disk_state() == ([1, 1, 3], 3)
-        small.act(name, "revertResize")
-        assert (small.status(name), disk_state()) == ("ACTIVE", ([1, 1, 3], 3))
-    small.act(name, "resize", {"flavorRef": "8"})
-    small.act(name, "confirmResize")
-    assert small.act(name, "resize", {"flavorRef": "9"}).status == 400
+        sqlite_harness.act(name, "revertResize")
+        assert (sqlite_harness.status(name), disk_state()) == ("ACTIVE", ([1, 1, 3], 3))
+    sqlite_harness.act(name, "resize", {"flavorRef": "8"})
+    sqlite_harness.act(name, "confirmResize")
+    assert sqlite_harness.act(name, "resize", {"flavorRef": "9"}).status == 400
 
 
 @pytest.mark.parametrize("given", [None, {"host": None}])
 def test_a_cold_migration_moves_a_server_and_copies_no_disk(
-    small: ComputeHarness, given: Any
+    sqlite_harness: ComputeHarness, given: Any
 ) -> None:
-    row = small.boot()
+    row = sqlite_harness.boot()
     name, before = row["id"], row["OS-EXT-SRV-ATTR:host"]
-    volumes = set(small.volumes.all_volumes)
-    assert small.act(name, "migrate", given, who="admin").status == 202
-    assert small.show(name)["OS-EXT-SRV-ATTR:host"] != before
-    listed = small.admin("GET", f"/os-services?host={before}&binary=nova-compute").body["services"]
+    volumes = set(sqlite_harness.volumes.all_volumes)
+    assert sqlite_harness.act(name, "migrate", given, who="admin").status == 202
+    assert sqlite_harness.show(name)["OS-EXT-SRV-ATTR:host"] != before
+    listed = sqlite_harness.admin("GET", f"/os-services?host={before}&binary=nova-compute").body[
+        "services"
+    ]
     service = f"/os-services/{listed[0]['id']}"
     # The source host is still needed for a revert.
-    assert small.admin("DELETE", service).status == 409
-    assert small.act(name, "confirmResize", who="admin").status == 204
-    assert set(small.volumes.all_volumes) == volumes
-    assert name not in small.fakes[before].machines
+    assert sqlite_harness.admin("DELETE", service).status == 409
+    assert sqlite_harness.act(name, "confirmResize", who="admin").status == 204
+    assert set(sqlite_harness.volumes.all_volumes) == volumes
+    assert name not in sqlite_harness.fakes[before].machines
 
 
-def test_rescue_and_unrescue(small: ComputeHarness) -> None:
-    name = small.boot()["id"]
-    assert small.act(name, "rescue", {}).status == 200
-    assert small.status(name) == "RESCUE"
-    fake = next(fake for fake in small.fakes.values() if name in fake.machines)
+def test_rescue_and_unrescue(sqlite_harness: ComputeHarness) -> None:
+    name = sqlite_harness.boot()["id"]
+    assert sqlite_harness.act(name, "rescue", {}).status == 200
+    assert sqlite_harness.status(name) == "RESCUE"
+    fake = next(fake for fake in sqlite_harness.fakes.values() if name in fake.machines)
     booted = [disk for disk in fake.machines[name].domain.disks if disk.boot_index == 0]
     assert len(fake.machines[name].domain.disks) == 2
     assert len(booted) == 1
-    assert small.act(name, "unrescue").status == 202
-    assert small.status(name) == "ACTIVE"
-    assert len(small.volumes.all_volumes) == 1
+    assert sqlite_harness.act(name, "unrescue").status == 202
+    assert sqlite_harness.status(name) == "ACTIVE"
+    assert len(sqlite_harness.volumes.all_volumes) == 1
 
 
-def test_rebuild_replaces_the_disk_and_keeps_the_port(small: ComputeHarness) -> None:
-    name = small.boot()["id"]
-    before, ports = set(small.volumes.all_volumes), set(small.networks.ports)
-    assert small.act(name, "rebuild", {"imageRef": IMAGE, "name": "new"}).status == 202
-    row = small.show(name)
+def test_rebuild_replaces_the_disk_and_keeps_the_port(sqlite_harness: ComputeHarness) -> None:
+    name = sqlite_harness.boot()["id"]
+    before, ports = set(sqlite_harness.volumes.all_volumes), set(sqlite_harness.networks.ports)
+    assert sqlite_harness.act(name, "rebuild", {"imageRef": IMAGE, "name": "new"}).status == 202
+    row = sqlite_harness.show(name)
     assert (row["status"], row["name"]) == ("ACTIVE", "new")
-    assert not before & set(small.volumes.all_volumes)
-    assert len(small.volumes.all_volumes) == 1
-    assert set(small.networks.ports) == ports
+    assert not before & set(sqlite_harness.volumes.all_volumes)
+    assert len(sqlite_harness.volumes.all_volumes) == 1
+    assert set(sqlite_harness.networks.ports) == ports
 
 
-def test_virtual_hardware_follows_image_properties(small: ComputeHarness) -> None:
+def test_virtual_hardware_follows_image_properties(sqlite_harness: ComputeHarness) -> None:
     """A rebuild applies the new image's properties, and rejects unsupported ones."""
     old, unsupported_image = (f"11111111-0000-4000-8000-{n:012}" for n in (3, 4))
-    small.images.add(old, name="old", properties={"hw_disk_bus": "sata", "hw_vif_model": "e1000"})
-    small.images.add(unsupported_image, name="odd", properties={"hw_disk_bus": "xen"})
-    name = small.boot(imageRef=old)["id"]
+    sqlite_harness.images.add(
+        old, name="old", properties={"hw_disk_bus": "sata", "hw_vif_model": "e1000"}
+    )
+    sqlite_harness.images.add(unsupported_image, name="odd", properties={"hw_disk_bus": "xen"})
+    name = sqlite_harness.boot(imageRef=old)["id"]
 
     def hardware() -> tuple[str, str, str, str]:
-        (machine,) = [fake.machines[name] for fake in small.fakes.values() if name in fake.machines]
+        (machine,) = [
+            fake.machines[name] for fake in sqlite_harness.fakes.values() if name in fake.machines
+        ]
         (disk,), (card,) = machine.domain.disks, machine.domain.interfaces
-        root = small.show(name)["OS-EXT-SRV-ATTR:root_device_name"]
+        root = sqlite_harness.show(name)["OS-EXT-SRV-ATTR:root_device_name"]
         return disk.bus, disk.device, card.model, root
 
     assert hardware() == ("sata", "sda", "e1000", "/dev/sda")
-    assert small.act(name, "rebuild", {"imageRef": IMAGE}).status == 202
-    small.run_until_idle()
+    assert sqlite_harness.act(name, "rebuild", {"imageRef": IMAGE}).status == 202
+    sqlite_harness.run_until_idle()
     assert hardware() == ("virtio", "vda", "virtio", "/dev/vda")
-    reply = small.call(
+    reply = sqlite_harness.call(
         "POST", f"/servers/{name}/action", {"rebuild": {"imageRef": unsupported_image}}
     )
     assert reply.status == 400
@@ -265,11 +285,11 @@ def test_virtual_hardware_follows_image_properties(small: ComputeHarness) -> Non
     ],
 )
 def test_unsupported_hardware_properties_are_rejected_immediately(
-    small: ComputeHarness, properties: dict[str, str]
+    sqlite_harness: ComputeHarness, properties: dict[str, str]
 ) -> None:
     """Otherwise the build would retry for 15 minutes or silently ignore a property."""
-    name, unsupported_image = small.boot()["id"], "11111111-0000-4000-8000-000000000003"
-    small.images.add(unsupported_image, name="odd", properties=properties)
+    name, unsupported_image = sqlite_harness.boot()["id"], "11111111-0000-4000-8000-000000000003"
+    sqlite_harness.images.add(unsupported_image, name="odd", properties=properties)
     disk = {
         "source_type": "image",
         "destination_type": "volume",
@@ -283,96 +303,106 @@ def test_unsupported_hardware_properties_are_rejected_immediately(
         ("volume", "/servers", {"server": {**body, "block_device_mapping_v2": mapping}}),
         ("rebuild", f"/servers/{name}/action", {"rebuild": {"imageRef": unsupported_image}}),
     ):
-        assert small.call("POST", path, request_body).status == 400, source
+        assert sqlite_harness.call("POST", path, request_body).status == 400, source
     if "hw_machine_type" not in properties:
         rescue = {"rescue": {"rescue_image_ref": unsupported_image}}
-        assert small.call("POST", f"/servers/{name}/action", rescue).status == 400
+        assert sqlite_harness.call("POST", f"/servers/{name}/action", rescue).status == 400
 
 
-def test_failed_rebuild_keeps_the_original_hardware(small: ComputeHarness) -> None:
+def test_failed_rebuild_keeps_the_original_hardware(sqlite_harness: ComputeHarness) -> None:
     """The old disk must not be booted with the new image's firmware."""
-    name, other = small.boot()["id"], "11111111-0000-4000-8000-000000000002"
-    small.images.add(other, name="other", properties={"hw_firmware_type": "uefi"})
-    small.call("POST", f"/servers/{name}/action", {"rebuild": {"imageRef": other}})
-    assert small.show(name)["image"]["id"] == other
-    small.images.change(other, status="deactivated")
-    small.run_until_idle()
-    assert (small.status(name), small.show(name)["image"]["id"]) == ("ERROR", IMAGE)
-    small.act(name, "reboot", {"type": "HARD"})
-    assert small.status(name) == "ACTIVE"
-    (machine,) = [fake.machines[name] for fake in small.fakes.values() if name in fake.machines]
+    name, other = sqlite_harness.boot()["id"], "11111111-0000-4000-8000-000000000002"
+    sqlite_harness.images.add(other, name="other", properties={"hw_firmware_type": "uefi"})
+    sqlite_harness.call("POST", f"/servers/{name}/action", {"rebuild": {"imageRef": other}})
+    assert sqlite_harness.show(name)["image"]["id"] == other
+    sqlite_harness.images.change(other, status="deactivated")
+    sqlite_harness.run_until_idle()
+    assert (sqlite_harness.status(name), sqlite_harness.show(name)["image"]["id"]) == (
+        "ERROR",
+        IMAGE,
+    )
+    sqlite_harness.act(name, "reboot", {"type": "HARD"})
+    assert sqlite_harness.status(name) == "ACTIVE"
+    (machine,) = [
+        fake.machines[name] for fake in sqlite_harness.fakes.values() if name in fake.machines
+    ]
     assert machine.domain.firmware == ""
 
 
-def test_shelve_offloads_the_server_and_unshelve_restores_it(site: ComputeHarness) -> None:
-    name = site.boot()["id"]
-    assert site.act(name, "shelve").status == 202
-    row = site.show(name)
+def test_shelve_offloads_the_server_and_unshelve_restores_it(harness: ComputeHarness) -> None:
+    name = harness.boot()["id"]
+    assert harness.act(name, "shelve").status == 202
+    row = harness.show(name)
     assert (row["status"], row["OS-EXT-SRV-ATTR:host"]) == ("SHELVED_OFFLOADED", None)
-    assert power_states(site) == {}
-    assert [image.name for image in site.images.all_images.values()] == ["tiny", "one-shelved"]
-    assert site.act(name, "unshelve", None, version="2.60").status == 202
-    assert site.status(name) == "ACTIVE"
-    assert [image.name for image in site.images.all_images.values()] == ["tiny"]
+    assert power_states(harness) == {}
+    assert [image.name for image in harness.images.all_images.values()] == ["tiny", "one-shelved"]
+    assert harness.act(name, "unshelve", None, version="2.60").status == 202
+    assert harness.status(name) == "ACTIVE"
+    assert [image.name for image in harness.images.all_images.values()] == ["tiny"]
 
 
-def test_deleting_a_shelved_server_deletes_its_image(small: ComputeHarness) -> None:
-    name = small.boot()["id"]
-    small.act(name, "shelve")
-    small.call("DELETE", f"/servers/{name}")
-    small.run_until_idle()
-    assert small.status(name) == "gone"
-    assert [image.name for image in small.images.all_images.values()] == ["tiny"]
-    assert small.volumes.all_volumes == {}
+def test_deleting_a_shelved_server_deletes_its_image(sqlite_harness: ComputeHarness) -> None:
+    name = sqlite_harness.boot()["id"]
+    sqlite_harness.act(name, "shelve")
+    sqlite_harness.call("DELETE", f"/servers/{name}")
+    sqlite_harness.run_until_idle()
+    assert sqlite_harness.status(name) == "gone"
+    assert [image.name for image in sqlite_harness.images.all_images.values()] == ["tiny"]
+    assert sqlite_harness.volumes.all_volumes == {}
 
 
-def test_create_image_activates_image_and_deletes_snapshot(small: ComputeHarness) -> None:
-    name = small.boot()["id"]
-    reply = small.act(name, "createImage", {"name": "kept"})
+def test_create_image_activates_image_and_deletes_snapshot(sqlite_harness: ComputeHarness) -> None:
+    name = sqlite_harness.boot()["id"]
+    reply = sqlite_harness.act(name, "createImage", {"name": "kept"})
     assert reply.status == 202
-    assert small.images.all_images[reply.body["image_id"]].status == "active"
-    assert small.volumes.snapshots == {}
-    assert small.status(name) == "ACTIVE"
+    assert sqlite_harness.images.all_images[reply.body["image_id"]].status == "active"
+    assert sqlite_harness.volumes.snapshots == {}
+    assert sqlite_harness.status(name) == "ACTIVE"
 
 
-def test_protected_backup_and_shelve_images_are_kept(small: ComputeHarness) -> None:
+def test_protected_backup_and_shelve_images_are_kept(sqlite_harness: ComputeHarness) -> None:
     """Backup rotation skips a protected image, and unshelve does not delete one."""
-    name = small.boot()["id"]
+    name = sqlite_harness.boot()["id"]
 
     def back_up() -> str:
         backup_args = {"name": "kept", "backup_type": "daily", "rotation": 1}
-        return str(small.act(name, "createBackup", backup_args).body["image_id"])
+        return str(sqlite_harness.act(name, "createBackup", backup_args).body["image_id"])
 
     first = back_up()
-    small.images.change(first, protected=True)
+    sqlite_harness.images.change(first, protected=True)
     second, third = back_up(), back_up()
-    assert small.images.all_images.keys() & {first, second, third} == {first, third}
-    small.act(name, "shelve")
+    assert sqlite_harness.images.all_images.keys() & {first, second, third} == {first, third}
+    sqlite_harness.act(name, "shelve")
     shelved = next(
-        image.id for image in small.images.all_images.values() if image.name == "one-shelved"
+        image.id
+        for image in sqlite_harness.images.all_images.values()
+        if image.name == "one-shelved"
     )
-    small.images.change(shelved, protected=True)
-    small.act(name, "unshelve", None, version="2.60")
-    assert small.status(name) == "ACTIVE"
-    assert shelved in small.images.all_images
+    sqlite_harness.images.change(shelved, protected=True)
+    sqlite_harness.act(name, "unshelve", None, version="2.60")
+    assert sqlite_harness.status(name) == "ACTIVE"
+    assert shelved in sqlite_harness.images.all_images
 
 
 def test_server_with_error_extending_volume_can_migrate(
-    small: ComputeHarness,
+    sqlite_harness: ComputeHarness,
 ) -> None:
     """The volume is unchanged by the failure, and a resize retries the extension."""
-    name, volume = small.boot()["id"], small.volumes.add()
+    name, volume = sqlite_harness.boot()["id"], sqlite_harness.volumes.add()
     path = f"/servers/{name}/os-volume_attachments"
-    small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
-    small.run_until_idle()
-    for volume_id in small.volumes.all_volumes:
-        small.volumes.change(volume_id, status="error_extending")
-    small.act(name, "migrate", None, who="admin")
-    assert small.status(name) == "VERIFY_RESIZE"
-    small.act(name, "confirmResize", who="admin")
-    small.act(name, "resize", {"flavorRef": "2"})
-    assert small.status(name) == "VERIFY_RESIZE"
-    assert sorted(volume.size_gb for volume in small.volumes.all_volumes.values()) == [1, 2]
+    sqlite_harness.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
+    sqlite_harness.run_until_idle()
+    for volume_id in sqlite_harness.volumes.all_volumes:
+        sqlite_harness.volumes.change(volume_id, status="error_extending")
+    sqlite_harness.act(name, "migrate", None, who="admin")
+    assert sqlite_harness.status(name) == "VERIFY_RESIZE"
+    sqlite_harness.act(name, "confirmResize", who="admin")
+    sqlite_harness.act(name, "resize", {"flavorRef": "2"})
+    assert sqlite_harness.status(name) == "VERIFY_RESIZE"
+    assert sorted(volume.size_gb for volume in sqlite_harness.volumes.all_volumes.values()) == [
+        1,
+        2,
+    ]
 
 
 def raise_refused(*_: object) -> Any:
@@ -380,26 +410,28 @@ def raise_refused(*_: object) -> Any:
     raise Refused("Broken", "the daemon cannot")
 
 
-def test_server_can_be_imaged_and_shelved_after_failed_resize(small: ComputeHarness) -> None:
+def test_server_can_be_imaged_and_shelved_after_failed_resize(
+    sqlite_harness: ComputeHarness,
+) -> None:
     """The root disk is intact, and the user cannot reset the hidden volume's status."""
-    name = small.boot()["id"]
-    daemon: Any = small.volumes.service.nodes.exports("")
+    name = sqlite_harness.boot()["id"]
+    daemon: Any = sqlite_harness.volumes.service.nodes.exports("")
     daemon.resize = raise_refused
-    small.act(name, "resize", {"flavorRef": "2"})
-    assert small.status(name) == "ERROR"
-    small.act(name, "reboot", {"type": "HARD"})
-    image_id = small.act(name, "createImage", {"name": "saved"}).body["image_id"]
-    assert small.images.all_images[image_id].status == "active"
-    small.act(name, "shelve")
-    assert small.status(name) == "SHELVED_OFFLOADED"
+    sqlite_harness.act(name, "resize", {"flavorRef": "2"})
+    assert sqlite_harness.status(name) == "ERROR"
+    sqlite_harness.act(name, "reboot", {"type": "HARD"})
+    image_id = sqlite_harness.act(name, "createImage", {"name": "saved"}).body["image_id"]
+    assert sqlite_harness.images.all_images[image_id].status == "active"
+    sqlite_harness.act(name, "shelve")
+    assert sqlite_harness.status(name) == "SHELVED_OFFLOADED"
 
 
-def boot_and_fail_migration(site: ComputeHarness, **attributes: Any) -> str:
+def boot_and_fail_migration(harness: ComputeHarness, **attributes: Any) -> str:
     """Return the ID of a server whose migration failed after it left its source host."""
-    name: str = site.boot(**attributes)["id"]
-    site.steps.meanwhile["export.close"] = raise_refused
-    site.act(name, "migrate", who="admin")
-    assert (site.status(name), power_states(site)) == ("ERROR", {})
+    name: str = harness.boot(**attributes)["id"]
+    harness.steps.meanwhile["export.close"] = raise_refused
+    harness.act(name, "migrate", who="admin")
+    assert (harness.status(name), power_states(harness)) == ("ERROR", {})
     return name
 
 
@@ -409,82 +441,102 @@ def boot_and_fail_migration(site: ComputeHarness, **attributes: Any) -> str:
     [("rescue", "rescue_image_ref", "RESCUE"), ("rebuild", "imageRef", "ACTIVE")],
 )
 def test_server_can_be_rescued_or_rebuilt_after_failed_migration(
-    small: ComputeHarness, action: str, key: str, end: str, *, on_volume: bool
+    sqlite_harness: ComputeHarness, action: str, key: str, end: str, *, on_volume: bool
 ) -> None:
     """It starts with all of its disks on the destination, which has no machine yet."""
     root = {"boot_index": 0, "uuid": IMAGE, "source_type": "image", "destination_type": "local"}
     if on_volume:
         root |= {"destination_type": "volume", "volume_size": 1}
-    data = {"uuid": small.volumes.add().id, "source_type": "volume", "destination_type": "volume"}
+    data = {
+        "uuid": sqlite_harness.volumes.add().id,
+        "source_type": "volume",
+        "destination_type": "volume",
+    }
     image = None if on_volume else IMAGE
-    name = boot_and_fail_migration(small, imageRef=image, block_device_mapping_v2=[root, data])
-    small.act(name, action, {key: IMAGE})
-    assert (small.status(name), power_states(small)) == (end, {name: "running"})
-    host = small.show(name)["OS-EXT-SRV-ATTR:host"]
-    assert {disk["connection"]["at"] for disk in small.volumes.rows(servers.DISKS)} == {host}
+    name = boot_and_fail_migration(
+        sqlite_harness, imageRef=image, block_device_mapping_v2=[root, data]
+    )
+    sqlite_harness.act(name, action, {key: IMAGE})
+    assert (sqlite_harness.status(name), power_states(sqlite_harness)) == (end, {name: "running"})
+    host = sqlite_harness.show(name)["OS-EXT-SRV-ATTR:host"]
+    assert {disk["connection"]["at"] for disk in sqlite_harness.volumes.rows(servers.DISKS)} == {
+        host
+    }
 
 
-def test_server_can_attach_and_shelve_after_failed_migration(small: ComputeHarness) -> None:
+def test_server_can_attach_and_shelve_after_failed_migration(
+    sqlite_harness: ComputeHarness,
+) -> None:
     """Once stopped, it behaves like any stopped server, although it has no machine."""
-    name, volume = boot_and_fail_migration(small), small.volumes.add()
-    small.act(name, "os-stop")
+    name, volume = boot_and_fail_migration(sqlite_harness), sqlite_harness.volumes.add()
+    sqlite_harness.act(name, "os-stop")
     attachment = {"volumeAttachment": {"volumeId": volume.id}}
-    assert small.call("POST", f"/servers/{name}/os-volume_attachments", attachment).status == 200
-    small.run_until_idle()
-    assert small.volumes.all_volumes[volume.id].status == "in-use"
-    small.act(name, "shelve")
-    assert [image.status for image in small.images.all_images.values()] == ["active", "active"]
-    small.act(name, "unshelve")
-    assert small.status(name) == "ACTIVE"
+    assert (
+        sqlite_harness.call("POST", f"/servers/{name}/os-volume_attachments", attachment).status
+        == 200
+    )
+    sqlite_harness.run_until_idle()
+    assert sqlite_harness.volumes.all_volumes[volume.id].status == "in-use"
+    sqlite_harness.act(name, "shelve")
+    assert [image.status for image in sqlite_harness.images.all_images.values()] == [
+        "active",
+        "active",
+    ]
+    sqlite_harness.act(name, "unshelve")
+    assert sqlite_harness.status(name) == "ACTIVE"
 
 
-def test_server_is_evacuated_from_a_dead_host(small: ComputeHarness) -> None:
-    row = small.boot()
+def test_server_is_evacuated_from_a_dead_host(sqlite_harness: ComputeHarness) -> None:
+    row = sqlite_harness.boot()
     name, dead = row["id"], row["OS-EXT-SRV-ATTR:host"]
-    refused = small.act(name, "evacuate", {}, who="admin", version="2.90")
+    refused = sqlite_harness.act(name, "evacuate", {}, who="admin", version="2.90")
     assert refused.status == 400
-    small.apis[dead].down = True
-    small.env.advance(20)
-    alive = next(host for host in small.fakes if host != dead)
-    small.report(alive)
-    assert small.act(name, "evacuate", {}, who="admin", version="2.90").status == 200
-    row = small.show(name)
+    sqlite_harness.apis[dead].down = True
+    sqlite_harness.env.advance(20)
+    alive = next(host for host in sqlite_harness.fakes if host != dead)
+    sqlite_harness.report(alive)
+    assert sqlite_harness.act(name, "evacuate", {}, who="admin", version="2.90").status == 200
+    row = sqlite_harness.show(name)
     assert (row["status"], row["OS-EXT-SRV-ATTR:host"]) == ("ACTIVE", alive)
 
 
 def test_address_is_not_reused_if_deleted_during_evacuation(
-    small: ComputeHarness,
+    sqlite_harness: ComputeHarness,
 ) -> None:
     """The unreachable source host may still run a machine with that address."""
-    row = small.boot()
+    row = sqlite_harness.boot()
     name, dead = row["id"], row["OS-EXT-SRV-ATTR:host"]
     agent = {"version": "", "tunnel_address": "192.0.2.1"}
     assert (
-        small.call("POST", f"/host/{dead}", agent, who="service", prefix="/network").status == 204
+        sqlite_harness.call("POST", f"/host/{dead}", agent, who="service", prefix="/network").status
+        == 204
     )
-    small.apis[dead].down = True
-    small.env.advance(20)
-    small.report(next(host for host in small.fakes if host != dead))
-    assert small.admin("POST", f"/servers/{name}/action", {"evacuate": {}}).status == 200
-    assert small.call("DELETE", f"/servers/{name}").status == 204
-    small.run_until_idle()
-    assert (small.status(name), power_states(small)) == ("gone", {name: "running"})
-    assert small.networks.add().addresses[0][1] != row["addresses"]["private"][0]["addr"]
+    sqlite_harness.apis[dead].down = True
+    sqlite_harness.env.advance(20)
+    sqlite_harness.report(next(host for host in sqlite_harness.fakes if host != dead))
+    assert sqlite_harness.admin("POST", f"/servers/{name}/action", {"evacuate": {}}).status == 200
+    assert sqlite_harness.call("DELETE", f"/servers/{name}").status == 204
+    sqlite_harness.run_until_idle()
+    assert (sqlite_harness.status(name), power_states(sqlite_harness)) == (
+        "gone",
+        {name: "running"},
+    )
+    assert sqlite_harness.networks.add().addresses[0][1] != row["addresses"]["private"][0]["addr"]
 
 
-def test_shelved_servers_port_is_unbound(small: ComputeHarness) -> None:
+def test_shelved_servers_port_is_unbound(sqlite_harness: ComputeHarness) -> None:
     """The port keeps its server and address, and is bound again on unshelve."""
-    row = small.boot()
+    row = sqlite_harness.boot()
     name = row["id"]
 
     def bound() -> tuple[str, str]:
-        (port,) = small.admin("GET", "/ports", prefix="/network/v2.0").body["ports"]
+        (port,) = sqlite_harness.admin("GET", "/ports", prefix="/network/v2.0").body["ports"]
         return port["device_id"], port["binding:host_id"]
 
-    small.act(name, "shelve")
-    assert (small.status(name), bound()) == ("SHELVED_OFFLOADED", (name, ""))
-    small.act(name, "unshelve")
-    after = small.show(name)
+    sqlite_harness.act(name, "shelve")
+    assert (sqlite_harness.status(name), bound()) == ("SHELVED_OFFLOADED", (name, ""))
+    sqlite_harness.act(name, "unshelve")
+    after = sqlite_harness.show(name)
     assert (bound(), after["addresses"]) == (
         (name, after["OS-EXT-SRV-ATTR:host"]),
         row["addresses"],
@@ -493,126 +545,140 @@ def test_shelved_servers_port_is_unbound(small: ComputeHarness) -> None:
 
 @pytest.mark.parametrize(("action", "body"), [("createImage", {"name": "i"}), ("shelve", None)])
 def test_failed_image_creation_leaves_no_snapshot(
-    small: ComputeHarness, action: str, body: object
+    sqlite_harness: ComputeHarness, action: str, body: object
 ) -> None:
     """This also holds if the failing attempt is the one that took the snapshot."""
-    name = small.boot()["id"]
-    assert small.call("POST", f"/servers/{name}/action", {action: body}).status == 202
-    (image,) = small.images.all_images.keys() - {IMAGE}
-    assert small.call("DELETE", f"/images/{image}", prefix="/image/v2").status == 204
-    small.run_until_idle()
-    assert small.volumes.snapshots == {}
+    name = sqlite_harness.boot()["id"]
+    assert sqlite_harness.call("POST", f"/servers/{name}/action", {action: body}).status == 202
+    (image,) = sqlite_harness.images.all_images.keys() - {IMAGE}
+    assert sqlite_harness.call("DELETE", f"/images/{image}", prefix="/image/v2").status == 204
+    sqlite_harness.run_until_idle()
+    assert sqlite_harness.volumes.snapshots == {}
 
 
-def test_building_server_counts_against_the_quota(small: ComputeHarness) -> None:
-    small.admin("PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"instances": 1}})
-    small.begin()
+def test_building_server_counts_against_the_quota(sqlite_harness: ComputeHarness) -> None:
+    sqlite_harness.admin("PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"instances": 1}})
+    sqlite_harness.begin()
     body = {"server": {"name": "b", "flavorRef": "1", "imageRef": IMAGE, "networks": "none"}}
-    refused = small.call("POST", "/servers", body)
+    refused = sqlite_harness.call("POST", "/servers", body)
     assert refused.status == 403
     assert "Quota exceeded for instances" in refused.body["forbidden"]["message"]
 
 
-def test_server_group_member_quota_is_enforced(small: ComputeHarness) -> None:
+def test_server_group_member_quota_is_enforced(sqlite_harness: ComputeHarness) -> None:
     """The quota also applies to servers created in a single request."""
-    small.admin("PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"server_group_members": 1}})
+    sqlite_harness.admin(
+        "PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"server_group_members": 1}}
+    )
     body = {"server_group": {"name": "few", "policy": "affinity"}}
-    group = small.call("POST", "/os-server-groups", body).body["server_group"]["id"]
+    group = sqlite_harness.call("POST", "/os-server-groups", body).body["server_group"]["id"]
     server = {"name": "b", "flavorRef": "1", "imageRef": IMAGE, "networks": "none", "min_count": 2}
     request_body = {"server": server, "os:scheduler_hints": {"group": group}}
-    assert small.call("POST", "/servers", request_body).status == 403
+    assert sqlite_harness.call("POST", "/servers", request_body).status == 403
 
 
-def test_affinity_and_anti_affinity(small: ComputeHarness) -> None:
+def test_affinity_and_anti_affinity(sqlite_harness: ComputeHarness) -> None:
     group_ids = {}
     for policy in ("affinity", "anti-affinity"):
         body = {"server_group": {"name": policy, "policy": policy}}
-        group_ids[policy] = small.call("POST", "/os-server-groups", body).body["server_group"]["id"]
-    together = [small.boot(hints={"group": group_ids["affinity"]}) for _ in range(2)]
+        group_ids[policy] = sqlite_harness.call("POST", "/os-server-groups", body).body[
+            "server_group"
+        ]["id"]
+    together = [sqlite_harness.boot(hints={"group": group_ids["affinity"]}) for _ in range(2)]
     assert len({row["OS-EXT-SRV-ATTR:host"] for row in together}) == 1
-    apart = [small.boot(hints={"group": group_ids["anti-affinity"]}) for _ in range(3)]
+    apart = [sqlite_harness.boot(hints={"group": group_ids["anti-affinity"]}) for _ in range(3)]
     assert len({row["OS-EXT-SRV-ATTR:host"] for row in apart[:2]}) == 2
     assert "servers in the anti-affinity group" in apart[2]["fault"]["message"]
 
 
-def test_unscheduled_server_is_deleted_synchronously(site: ComputeHarness) -> None:
+def test_unscheduled_server_is_deleted_synchronously(harness: ComputeHarness) -> None:
     """A polling client would otherwise mistake its ERROR status for a failed delete."""
     sizes = {"name": "huge", "id": "9", "ram": 900_000, "vcpus": 1, "disk": 1}
-    site.admin("POST", "/flavors", {"flavor": sizes})
-    site.admin("PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"ram": -1}})
+    harness.admin("POST", "/flavors", {"flavor": sizes})
+    harness.admin("PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"ram": -1}})
     for action in ("DELETE", "forceDelete"):
-        name = site.begin(flavorRef="9")
-        assert site.status(name) == "ERROR"
+        name = harness.begin(flavorRef="9")
+        assert harness.status(name) == "ERROR"
         if action == "DELETE":
-            assert site.call("DELETE", f"/servers/{name}").status == 204
+            assert harness.call("DELETE", f"/servers/{name}").status == 204
         else:
-            reply = site.call("POST", f"/servers/{name}/action", {action: None})
+            reply = harness.call("POST", f"/servers/{name}/action", {action: None})
             assert reply.status == 202
-        assert site.status(name) == "gone"
-    actions = site.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
+        assert harness.status(name) == "gone"
+    actions = harness.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
     assert [entry["action"] for entry in actions] == ["delete", "create"]
 
 
-def test_status_stays_transitional_until_the_action_ends(small: ComputeHarness) -> None:
+def test_status_stays_transitional_until_the_action_ends(sqlite_harness: ComputeHarness) -> None:
     """Clients poll for the final status, so no intermediate step may show it."""
-    name = small.boot()["id"]
-    small.watch()
+    name = sqlite_harness.boot()["id"]
+    sqlite_harness.watch()
     for action, body, transitional_status, after in (
         ("rebuild", {"imageRef": IMAGE}, "REBUILD", "ACTIVE"),
         ("resize", {"flavorRef": "2"}, "RESIZE", "VERIFY_RESIZE"),
         ("revertResize", None, "REVERT_RESIZE", "ACTIVE"),
     ):
-        assert small.act(name, action, body).status == 202
-        steps = [(state, task) for state, task in small.recorded_states() if task is not None]
+        assert sqlite_harness.act(name, action, body).status == 202
+        steps = [
+            (state, task) for state, task in sqlite_harness.recorded_states() if task is not None
+        ]
         assert {status_of(*step) for step in steps} == {transitional_status}, steps
-        assert small.status(name) == after
+        assert sqlite_harness.status(name) == after
 
 
-def test_server_shows_current_security_groups_and_network_names(small: ComputeHarness) -> None:
+def test_server_shows_current_security_groups_and_network_names(
+    sqlite_harness: ComputeHarness,
+) -> None:
     """These can change through the Networking API without involving Compute."""
-    name = small.boot()["id"]
-    assert small.show(name)["security_groups"] == [{"name": "default"}]
+    name = sqlite_harness.boot()["id"]
+    assert sqlite_harness.show(name)["security_groups"] == [{"name": "default"}]
     prefix = "/network/v2.0"
     group = {"security_group": {"name": "web"}}
-    created_group = small.call("POST", "/security-groups", group, prefix=prefix).body[
+    created_group = sqlite_harness.call("POST", "/security-groups", group, prefix=prefix).body[
         "security_group"
     ]
-    (port_id,) = small.networks.ports
+    (port_id,) = sqlite_harness.networks.ports
     body = {"port": {"security_groups": [created_group["id"]]}}
-    assert small.call("PUT", f"/ports/{port_id}", body, prefix=prefix).status == 200
+    assert sqlite_harness.call("PUT", f"/ports/{port_id}", body, prefix=prefix).status == 200
     renamed = {"network": {"name": "renamed"}}
-    assert small.admin("PUT", f"/networks/{NETWORK}", renamed, prefix=prefix).status == 200
-    server = small.show(name)
+    assert sqlite_harness.admin("PUT", f"/networks/{NETWORK}", renamed, prefix=prefix).status == 200
+    server = sqlite_harness.show(name)
     assert server["security_groups"] == [{"name": "web"}]
     assert list(server["addresses"]) == ["renamed"]
-    assert list(small.call("GET", f"/servers/{name}/ips").body["addresses"]) == ["renamed"]
+    assert list(sqlite_harness.call("GET", f"/servers/{name}/ips").body["addresses"]) == ["renamed"]
 
 
-def test_reboot_deadline_includes_the_images_shutdown_timeout(small: ComputeHarness) -> None:
+def test_reboot_deadline_includes_the_images_shutdown_timeout(
+    sqlite_harness: ComputeHarness,
+) -> None:
     """A reboot that times out while the guest shuts down would leave it off."""
     slow = "11111111-0000-4000-8000-000000000002"
-    small.images.add(slow, name="slow", properties={"os_shutdown_timeout": "900"})
-    name = small.boot(imageRef=slow)["id"]
+    sqlite_harness.images.add(slow, name="slow", properties={"os_shutdown_timeout": "900"})
+    name = sqlite_harness.boot(imageRef=slow)["id"]
     action = {"reboot": {"type": "SOFT"}}
-    assert small.call("POST", f"/servers/{name}/action", action).status == 202
-    (job,) = small.volumes.rows(servers.JOBS.table)
+    assert sqlite_harness.call("POST", f"/servers/{name}/action", action).status == 202
+    (job,) = sqlite_harness.volumes.rows(servers.JOBS.table)
     assert job["deadline_us"] - job["created_us"] > 900_000_000
-    small.run_until_idle()
-    assert small.status(name) == "ACTIVE"
+    sqlite_harness.run_until_idle()
+    assert sqlite_harness.status(name) == "ACTIVE"
 
 
-def test_guest_sees_an_extended_volume(small: ComputeHarness) -> None:
+def test_guest_sees_an_extended_volume(sqlite_harness: ComputeHarness) -> None:
     """No Compute request is needed, and an instance action is recorded."""
-    name, volume = small.boot()["id"], small.volumes.add()
+    name, volume = sqlite_harness.boot()["id"], sqlite_harness.volumes.add()
     path = f"/servers/{name}/os-volume_attachments"
-    small.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
-    small.run_until_idle()
-    block_storage = small.volumes
-    block_storage.do(lambda db: block_storage.api.extend(db, block_storage.demo, volume.id, 3))
-    small.run_until_idle()
-    machine = next(fake.machines[name] for fake in small.fakes.values() if name in fake.machines)
+    sqlite_harness.call("POST", path, {"volumeAttachment": {"volumeId": volume.id}})
+    sqlite_harness.run_until_idle()
+    block_storage = sqlite_harness.volumes
+    block_storage.transact(
+        lambda db: block_storage.api.extend(db, block_storage.demo, volume.id, 3)
+    )
+    sqlite_harness.run_until_idle()
+    machine = next(
+        fake.machines[name] for fake in sqlite_harness.fakes.values() if name in fake.machines
+    )
     assert sorted(disk.size_bytes >> 30 for disk in machine.disks.values()) == [1, 3]
     actions_path = f"/servers/{name}/os-instance-actions"
-    newest = small.call("GET", actions_path).body["instanceActions"][0]
+    newest = sqlite_harness.call("GET", actions_path).body["instanceActions"][0]
     assert newest["action"] == "extend_volume"
-    assert small.call("GET", f"{actions_path}/{newest['request_id']}").status == 200
+    assert sqlite_harness.call("GET", f"{actions_path}/{newest['request_id']}").status == 200

@@ -27,7 +27,7 @@ ENDLESS = (
 )
 
 
-class Site:
+class Harness:
     """A database, and a scheduler whose CPU clock is `cpu_s`."""
 
     def __init__(self, directory: Path, url: str) -> None:
@@ -73,12 +73,16 @@ class Site:
 
 
 @pytest.fixture(params=ALL)
-def site(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
+def harness(
+    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Harness:
     monkeypatch.setattr(deadline, "CONTENDED_S", 0.001)
     monkeypatch.setattr(deadline, "CHECK_EVERY_S", 0.001)
     monkeypatch.setattr(deadline, "UNCONTENDED_S", UNCONTENDED_S)
     is_sqlite = request.param == "sqlite"
-    return Site(tmp_path, "" if is_sqlite else request.getfixturevalue("postgres").new_database())
+    return Harness(
+        tmp_path, "" if is_sqlite else request.getfixturevalue("postgres").new_database()
+    )
 
 
 async def query_forever(db: Connection) -> None:
@@ -86,49 +90,49 @@ async def query_forever(db: Connection) -> None:
         await db.exec_driver_sql("SELECT 1")
 
 
-def test_long_transaction_is_rolled_back_when_another_project_waits(site: Site) -> None:
+def test_long_transaction_is_rolled_back_when_another_project_waits(harness: Harness) -> None:
     async def test() -> None:
-        long = site.start("a", site.hold(1, query_forever))
-        await site.is_writing.wait()
-        await site.start("b", site.add("short"))
+        long = harness.start("a", harness.hold(1, query_forever))
+        await harness.is_writing.wait()
+        await harness.start("b", harness.add("short"))
         with pytest.raises(Refused, match="Split it into smaller requests"):
             await long
-        assert await site.notes() == ["short"]
+        assert await harness.notes() == ["short"]
 
-    site.run(test)
+    harness.run(test)
 
 
-@pytest.mark.parametrize("site", ["postgresql"], indirect=True)
-def test_waiter_in_another_process_counts(site: Site) -> None:
+@pytest.mark.parametrize("harness", ["postgresql"], indirect=True)
+def test_waiter_in_another_process_counts(harness: Harness) -> None:
     async def test() -> None:
-        other = site.open()
-        long = site.start("a", site.hold(1, query_forever))
-        await site.is_writing.wait()
-        await site.start("b", site.add("short", other))
+        other = harness.open()
+        long = harness.start("a", harness.hold(1, query_forever))
+        await harness.is_writing.wait()
+        await harness.start("b", harness.add("short", other))
         with pytest.raises(Refused):
             await long
         await other.close()
 
-    site.run(test)
+    harness.run(test)
 
 
-def test_slow_statement_is_interrupted(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_statement_is_interrupted(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
     async def test() -> None:
-        long = site.start("a", site.hold(0, lambda db: db.exec_driver_sql(ENDLESS)))
-        await site.is_writing.wait()
+        long = harness.start("a", harness.hold(0, lambda db: db.exec_driver_sql(ENDLESS)))
+        await harness.is_writing.wait()
         monkeypatch.setattr(fair_scheduler, "SLOW_WAIT_S", 0.05)
-        await site.start("b", site.add("short"))
+        await harness.start("b", harness.add("short"))
         with pytest.raises(Unavailable, match="took too long"):
             await long
-        assert await site.notes() == ["short"]
+        assert await harness.notes() == ["short"]
 
-    site.run(test)
+    harness.run(test)
 
 
 def test_own_project_and_daemons_wait_for_a_long_transaction(
-    site: Site, monkeypatch: pytest.MonkeyPatch
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answers, is_contended = asyncio.Queue[bool](), site.database._is_contended
+    answers, is_contended = asyncio.Queue[bool](), harness.database._is_contended
 
     async def record() -> bool:
         answers.put_nowait(answer := await is_contended())
@@ -139,130 +143,134 @@ def test_own_project_and_daemons_wait_for_a_long_transaction(
             await answers.get()
 
     async def test() -> None:
-        monkeypatch.setattr(site.database, "_is_contended", record)
-        long = site.start("a", site.hold(1, await_checks))
-        await site.is_writing.wait()
-        waiters = [site.start(name, site.add(name[:1])) for name in ("a", "", SERVICE_PROJECT_ID)]
+        monkeypatch.setattr(harness.database, "_is_contended", record)
+        long = harness.start("a", harness.hold(1, await_checks))
+        await harness.is_writing.wait()
+        waiters = [
+            harness.start(name, harness.add(name[:1])) for name in ("a", "", SERVICE_PROJECT_ID)
+        ]
         await asyncio.gather(long, *waiters)
-        assert await site.notes() == ["", "a", "long", "r"]
+        assert await harness.notes() == ["", "a", "long", "r"]
 
-    site.run(test)
+    harness.run(test)
 
 
-def test_transaction_has_a_deadline_without_waiters(site: Site) -> None:
+def test_transaction_has_a_deadline_without_waiters(harness: Harness) -> None:
     async def test() -> None:
         with pytest.raises(Refused):
-            await site.start("a", site.hold(UNCONTENDED_S + 1, query_forever))
-        assert await site.notes() == []
+            await harness.start("a", harness.hold(UNCONTENDED_S + 1, query_forever))
+        assert await harness.notes() == []
 
-    site.run(test)
+    harness.run(test)
 
 
-def test_other_tasks_time_is_not_charged(site: Site) -> None:
+def test_other_tasks_time_is_not_charged(harness: Harness) -> None:
     async def compute() -> None:
-        site.cpu_s += 2 * UNCONTENDED_S
+        harness.cpu_s += 2 * UNCONTENDED_S
 
     async def wait_for_neighbour(db: Connection) -> None:
-        await site.start("b", compute())
+        await harness.start("b", compute())
         meter = fair_scheduler.current_meter()
         assert meter is not None
         assert meter.cpu_s + meter.step_s() == 1
         await db.exec_driver_sql("SELECT 1")
 
     async def test() -> None:
-        await site.start("a", site.hold(1, wait_for_neighbour))
-        assert await site.notes() == ["long"]
+        await harness.start("a", harness.hold(1, wait_for_neighbour))
+        assert await harness.notes() == ["long"]
 
-    site.run(test)
+    harness.run(test)
 
 
-def test_flood_of_long_transactions_leaves_time_for_a_series_of_short_ones(site: Site) -> None:
+def test_flood_of_long_transactions_leaves_time_for_a_series_of_short_ones(
+    harness: Harness,
+) -> None:
     """Round-robin alone would put one long transaction before each short one."""
     order: list[str] = []
 
     async def long() -> None:
-        async with site.database.write():
-            site.is_writing.set()
-            while not site.database._others_wait():
+        async with harness.database.write():
+            harness.is_writing.set()
+            while not harness.database._others_wait():
                 await asyncio.sleep(0)
-            site.cpu_s += 600
+            harness.cpu_s += 600
             order.append("long")
 
     async def short() -> None:
         for number in range(5):
-            await site.add(str(number))
+            await harness.add(str(number))
             order.append("short")
 
     async def test() -> None:
-        flood = [site.start("a", long()) for _ in range(10)]
-        await site.is_writing.wait()
-        await site.start("b", short())
+        flood = [harness.start("a", long()) for _ in range(10)]
+        await harness.is_writing.wait()
+        await harness.start("b", short())
         assert order == ["long"] + ["short"] * 5
         for task in flood:
             task.cancel()
         await asyncio.gather(*flood, return_exceptions=True)
 
-    site.run(test)
+    harness.run(test)
 
 
-def test_one_project_cannot_take_all_connections(site: Site) -> None:
+def test_one_project_cannot_take_all_connections(harness: Harness) -> None:
     """A nested read needs no further turn, or the project would deadlock."""
     release, started = asyncio.Event(), asyncio.Queue[None]()
 
     async def slow_read() -> None:
-        async with site.database.read():
+        async with harness.database.read():
             started.put_nowait(None)
             await release.wait()
-            await site.notes()
+            await harness.notes()
 
     async def test() -> None:
-        flood = [site.start("a", slow_read()) for _ in range(30)]
+        flood = [harness.start("a", slow_read()) for _ in range(30)]
         for _ in range(database_module.PROJECT_READERS_MAX):
             await started.get()
-        await site.start("b", site.add("short"))
-        assert await site.start("b", site.notes()) == ["short"]
+        await harness.start("b", harness.add("short"))
+        assert await harness.start("b", harness.notes()) == ["short"]
         assert started.empty()
         release.set()
         await asyncio.gather(*flood)
 
-    site.run(test)
+    harness.run(test)
 
 
-@pytest.mark.parametrize("site", ["sqlite"], indirect=True)
-def test_flood_of_slow_steps_delays_a_request_by_one_step(site: Site) -> None:
+@pytest.mark.parametrize("harness", ["sqlite"], indirect=True)
+def test_flood_of_slow_steps_delays_a_request_by_one_step(harness: Harness) -> None:
     async def compute(steps: int, step_s: float) -> None:
         for _ in range(steps):
-            site.cpu_s += step_s
+            harness.cpu_s += step_s
             await asyncio.sleep(0)
 
     async def test() -> None:
-        flood = [site.start("a", compute(5, 0.05)) for _ in range(20)]
+        flood = [harness.start("a", compute(5, 0.05)) for _ in range(20)]
         await asyncio.sleep(0)
-        start_s = site.cpu_s
-        await site.start("b", compute(20, 0))
-        assert site.cpu_s - start_s < 0.06
+        start_s = harness.cpu_s
+        await harness.start("b", compute(20, 0))
+        assert harness.cpu_s - start_s < 0.06
         flood.pop().cancel()
         await asyncio.gather(*flood)
 
-    site.run(test)
+    harness.run(test)
 
 
-@pytest.mark.parametrize("site", ["sqlite"], indirect=True)
-def test_holder_of_a_shared_lock_is_not_delayed(site: Site) -> None:
+@pytest.mark.parametrize("harness", ["sqlite"], indirect=True)
+def test_holder_of_a_shared_lock_is_not_delayed(harness: Harness) -> None:
     lock, steps = FairLock(), list[int]()
 
     async def hold() -> None:
         async with lock:
             for number in range(5):
-                site.cpu_s += 0.05
+                harness.cpu_s += 0.05
                 steps.append(number)
                 await asyncio.sleep(0)
 
     async def test() -> None:
-        holder = site.start("a", hold())
+        holder = harness.start("a", hold())
         for _ in range(5):
             await asyncio.sleep(0)
         assert len(steps) == 5
         await holder
 
-    site.run(test)
+    harness.run(test)

@@ -16,7 +16,7 @@ from core.installation import CONFIG, SECRETS, Installation
 
 
 @pytest.fixture
-def made(tmp_path: Path) -> Installation:
+def installation(tmp_path: Path) -> Installation:
     installation = Installation(tmp_path / "cloud")
     install(
         installation,
@@ -38,28 +38,28 @@ def test_installation_does_not_exist_before_the_first_start(tmp_path: Path) -> N
         installation.config()
 
 
-def test_settings_and_secrets_are_read_back(made: Installation) -> None:
+def test_settings_and_secrets_are_read_back(installation: Installation) -> None:
     """Only the owner can read the secrets."""
-    assert made.exists
-    assert made.config().node
-    assert len(made.secrets().cluster_key) == 32
-    assert (made.data / SECRETS).stat().st_mode & 0o077 == 0
-    assert made.data.stat().st_mode & 0o077 == 0
+    assert installation.exists
+    assert installation.config().node
+    assert len(installation.secrets().cluster_key) == 32
+    assert (installation.data / SECRETS).stat().st_mode & 0o077 == 0
+    assert installation.data.stat().st_mode & 0o077 == 0
 
 
-def test_secrets_readable_by_others_are_rejected(made: Installation) -> None:
+def test_secrets_readable_by_others_are_rejected(installation: Installation) -> None:
     """Another user may already have copied them."""
-    (made.data / SECRETS).chmod(0o640)
+    (installation.data / SECRETS).chmod(0o640)
     with pytest.raises(Corrupt, match="chmod 600"):
-        made.secrets()
+        installation.secrets()
 
 
 @pytest.mark.parametrize("text", [b"", b"{", b"[]", b'{"unknown": 1}', b"\xff"])
-def test_error_names_the_damaged_file(made: Installation, text: bytes) -> None:
+def test_error_names_the_damaged_file(installation: Installation, text: bytes) -> None:
     """An unknown key also counts as damage, because that setting would have no effect."""
-    (made.data / CONFIG).write_bytes(text)
+    (installation.data / CONFIG).write_bytes(text)
     with pytest.raises(Corrupt, match=CONFIG):
-        made.config()
+        installation.config()
 
 
 def test_no_two_installations_share_a_secret() -> None:
@@ -70,21 +70,21 @@ def test_no_two_installations_share_a_secret() -> None:
     assert first.secret_key not in repr(msgspec.structs.replace(first, secret_key=""))
 
 
-def test_pid_is_accepted_only_for_this_clouds_supervisor(made: Installation) -> None:
+def test_pid_is_accepted_only_for_this_clouds_supervisor(installation: Installation) -> None:
     """After a restart, a stale PID file may name another cloud's supervisor."""
     script = "import sys; sys.stdin.read()"
     for arguments, is_supervisor in (
-        (["cli.supervisor", "--data", str(made.data)], True),
+        (["cli.supervisor", "--data", str(installation.data)], True),
         (["cli.supervisor", "--data", "/somewhere/else"], False),
-        (["cli.supervisor", "--data", str(made.data) + "2"], False),
-        (["other", "--data", str(made.data)], False),
+        (["cli.supervisor", "--data", str(installation.data) + "2"], False),
+        (["other", "--data", str(installation.data)], False),
     ):
         command = [sys.executable, "-c", script, *arguments]
         with subprocess.Popen(command, stdin=subprocess.PIPE) as process:
-            made.pid_file.write_text(f"{process.pid}\n")
+            installation.pid_file.write_text(f"{process.pid}\n")
             while b"stdin" not in Path(f"/proc/{process.pid}/cmdline").read_bytes():
                 os.sched_yield()
-            assert (made.supervisor_pid() == process.pid) == is_supervisor
-    assert made.supervisor_pid() is None
-    made.pid_file.write_text("not a number")
-    assert made.supervisor_pid() is None
+            assert (installation.supervisor_pid() == process.pid) == is_supervisor
+    assert installation.supervisor_pid() is None
+    installation.pid_file.write_text("not a number")
+    assert installation.supervisor_pid() is None

@@ -65,9 +65,9 @@ class Cloud:
 
     def worker(self, node: str) -> Worker[Host]:
         host = Host(self.env, self.database, node, asyncio.Event())
-        return Worker(host, QUEUE, {"make": JobHandler(self.make, self.on_failure)})
+        return Worker(host, QUEUE, {"make": JobHandler(self.create, self.on_failure)})
 
-    async def make(self, host: Host, job: JsonObject) -> Finish:
+    async def create(self, host: Host, job: JsonObject) -> Finish:
         attempt = job["attempts"]
         self.begun.append(attempt)
         if attempt == 1:
@@ -242,7 +242,7 @@ def test_worker_survives_a_database_outage(tmp_path: Path) -> None:
         await cloud.database.close()
         cloud.database = FakeClockDatabase(cloud.database.url, connect)
         host = Host(cloud.env, cloud.database, "node1", asyncio.Event())
-        worker = Worker(host, QUEUE, {"make": JobHandler(cloud.make, cloud.on_failure)})
+        worker = Worker(host, QUEUE, {"make": JobHandler(cloud.create, cloud.on_failure)})
         worker_task = asyncio.create_task(worker.run_forever())
         await cloud.until_begun()
         database_down = True

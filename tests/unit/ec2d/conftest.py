@@ -16,13 +16,13 @@ __all__ = ["identity"]
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[OrchestrationHarness]:
+def harness(tmp_path: Path) -> Iterator[OrchestrationHarness]:
     harness = OrchestrationHarness(tmp_path)
     yield harness
     harness.close()
 
 
 @pytest.fixture
-def ec2(site: OrchestrationHarness) -> Any:
+def ec2(harness: OrchestrationHarness) -> Any:
     """Return a botocore client of the project `demo`."""
-    return ec2_client(site)
+    return ec2_client(harness)

@@ -13,10 +13,10 @@ LAUNCH = {"ImageId": AMI, "InstanceType": "t3.nano", "MinCount": 1, "MaxCount": 
 NETWORKS = "/network/v2.0/networks"
 
 
-def launch(site: OrchestrationHarness, ec2: Any, **parameters: Any) -> str:
+def launch(harness: OrchestrationHarness, ec2: Any, **parameters: Any) -> str:
     instance = ec2.run_instances(**LAUNCH | parameters)["Instances"][0]
     assert instance["State"]["Name"] == "pending"
-    site.run_until_idle()
+    harness.run_until_idle()
     return str(instance["InstanceId"])
 
 
@@ -24,9 +24,9 @@ def show(ec2: Any, instance_id: str) -> Any:
     return ec2.describe_instances(InstanceIds=[instance_id])["Reservations"][0]["Instances"][0]
 
 
-def create_network(site: OrchestrationHarness, name: str = "") -> tuple[str, str]:
+def create_network(harness: OrchestrationHarness, name: str = "") -> tuple[str, str]:
     """Create a network through Neutron, and return its path and its EC2 ID."""
-    uuid = call_service(site, "POST", NETWORKS, {"network": {"name": name}})["network"]["id"]
+    uuid = call_service(harness, "POST", NETWORKS, {"network": {"name": name}})["network"]["id"]
     return f"{NETWORKS}/{uuid}", ids.VPC.ec2_id(uuid)
 
 

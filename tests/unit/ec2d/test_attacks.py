@@ -27,95 +27,106 @@ def test_a_deleted_image_owner_has_no_account_number(identity: OrchestrationHarn
 
 
 def test_tagging_preserves_openstack_metadata_and_tags(
-    site: OrchestrationHarness, ec2: Any
+    harness: OrchestrationHarness, ec2: Any
 ) -> None:
-    path, vpc = create_network(site)
-    call_service(site, "PUT", f"{path}/tags", {"tags": ["a=1", "a=2", "b="]})
-    instance = launch(site, ec2)
-    (server,) = call_service(site, "GET", SERVERS)["servers"]
+    path, vpc = create_network(harness)
+    call_service(harness, "PUT", f"{path}/tags", {"tags": ["a=1", "a=2", "b="]})
+    instance = launch(harness, ec2)
+    (server,) = call_service(harness, "GET", SERVERS)["servers"]
     metadata_path, metadata = f"{SERVERS}/{server['id']}/metadata", {"key": "x" * 255, "Name": "n"}
-    call_service(site, "PUT", metadata_path, {"metadata": metadata})
+    call_service(harness, "PUT", metadata_path, {"metadata": metadata})
     ec2.create_tags(Resources=[vpc, instance], Tags=as_tags({"c": "3"}))
-    assert sorted(call_service(site, "GET", path)["network"]["tags"]) == ["a=1", "a=2", "b=", "c=3"]
-    assert call_service(site, "GET", metadata_path)["metadata"] == metadata | {"c": "3"}
+    assert sorted(call_service(harness, "GET", path)["network"]["tags"]) == [
+        "a=1",
+        "a=2",
+        "b=",
+        "c=3",
+    ]
+    assert call_service(harness, "GET", metadata_path)["metadata"] == metadata | {"c": "3"}
 
 
 def test_an_omitted_delete_on_termination_deletes_nothing(
-    site: OrchestrationHarness, ec2: Any
+    harness: OrchestrationHarness, ec2: Any
 ) -> None:
     persistent_disk = {
         "DeviceName": "/dev/xvda",
         "Ebs": {"VolumeSize": 1, "DeleteOnTermination": False},
     }
-    instance = launch(site, ec2, BlockDeviceMappings=[persistent_disk])
+    instance = launch(harness, ec2, BlockDeviceMappings=[persistent_disk])
     ec2.modify_instance_attribute(
         InstanceId=instance, BlockDeviceMappings=[{"DeviceName": "/dev/xvda"}]
     )
     image = ec2.create_image(InstanceId=instance, Name="copy")["ImageId"]
-    site.run_until_idle()
+    harness.run_until_idle()
     larger = [{"DeviceName": "/dev/xvda", "Ebs": {"VolumeSize": 2}}]
-    for each in (instance, launch(site, ec2, ImageId=image, BlockDeviceMappings=larger)):
+    for each in (instance, launch(harness, ec2, ImageId=image, BlockDeviceMappings=larger)):
         assert not show(ec2, each)["BlockDeviceMappings"][0]["Ebs"]["DeleteOnTermination"]
 
 
-def test_a_detached_interface_remains(site: OrchestrationHarness, ec2: Any) -> None:
+def test_a_detached_interface_remains(harness: OrchestrationHarness, ec2: Any) -> None:
     vpc = ec2.create_vpc(CidrBlock="10.9.0.0/16")["Vpc"]["VpcId"]
     subnet = ec2.create_subnet(VpcId=vpc, CidrBlock="10.9.0.0/24")["Subnet"]["SubnetId"]
     interfaces = [{"DeviceIndex": index, "SubnetId": subnet} for index in range(2)]
-    second = show(ec2, launch(site, ec2, NetworkInterfaces=interfaces))["NetworkInterfaces"][1]
+    second = show(ec2, launch(harness, ec2, NetworkInterfaces=interfaces))["NetworkInterfaces"][1]
     ec2.detach_network_interface(AttachmentId=second["Attachment"]["AttachmentId"])
-    site.run_until_idle()
+    harness.run_until_idle()
     listed = ec2.describe_network_interfaces(NetworkInterfaceIds=[second["NetworkInterfaceId"]])
     assert listed["NetworkInterfaces"][0]["Status"] == "available"
 
 
-def test_a_new_description_keeps_a_rules_ip_version(site: OrchestrationHarness, ec2: Any) -> None:
+def test_a_new_description_keeps_a_rules_ip_version(
+    harness: OrchestrationHarness, ec2: Any
+) -> None:
     body = {"security_group": {"name": "six"}}
-    group = call_service(site, "POST", f"{NEUTRON}/security-groups", body)["security_group"]["id"]
+    group = call_service(harness, "POST", f"{NEUTRON}/security-groups", body)["security_group"][
+        "id"
+    ]
     path = f"{NEUTRON}/security-group-rules"
     fields = {"security_group_id": group, "remote_group_id": group, "ethertype": "IPv6"}
     body = {"security_group_rule": fields | {"direction": "ingress"}}
-    rule = call_service(site, "POST", path, body)["security_group_rule"]["id"]
+    rule = call_service(harness, "POST", path, body)["security_group_rule"]["id"]
     change = {"SecurityGroupRuleId": ids.SECURITY_GROUP_RULE.ec2_id(rule), "Description": "new"}
     ec2.update_security_group_rule_descriptions_ingress(
         GroupId=group, SecurityGroupRuleDescriptions=[change]
     )
-    (native_rule,) = call_service(site, "GET", f"{path}?remote_group_id={group}")[
+    (native_rule,) = call_service(harness, "GET", f"{path}?remote_group_id={group}")[
         "security_group_rules"
     ]
     assert (native_rule["ethertype"], native_rule["description"]) == ("IPv6", "new")
 
 
 def test_the_gateway_of_a_shared_router_is_not_changed(
-    site: OrchestrationHarness, ec2: Any
+    harness: OrchestrationHarness, ec2: Any
 ) -> None:
-    router = call_service(site, "POST", f"{NEUTRON}/routers", {"router": {}})["router"]["id"]
+    router = call_service(harness, "POST", f"{NEUTRON}/routers", {"router": {}})["router"]["id"]
     for index in range(2):
-        path, vpc = create_network(site)
+        path, vpc = create_network(harness)
         fields = {"network_id": path[-36:], "cidr": f"10.9.{index}.0/24", "ip_version": 4}
-        subnet = call_service(site, "POST", f"{NEUTRON}/subnets", {"subnet": fields})["subnet"]
+        subnet = call_service(harness, "POST", f"{NEUTRON}/subnets", {"subnet": fields})["subnet"]
         target = f"{NEUTRON}/routers/{router}/add_router_interface"
-        call_service(site, "PUT", target, {"subnet_id": subnet["id"]})
+        call_service(harness, "PUT", target, {"subnet_id": subnet["id"]})
     gateway = ec2.create_internet_gateway()["InternetGateway"]["InternetGatewayId"]
     request = {"InternetGatewayId": gateway, "VpcId": vpc}
     assert error_code(ec2.attach_internet_gateway, **request) == "DependencyViolation"
 
 
-def test_a_dry_run_has_status_412_and_logs_no_change(site: OrchestrationHarness, ec2: Any) -> None:
-    _, vpc = create_network(site)
+def test_a_dry_run_has_status_412_and_logs_no_change(
+    harness: OrchestrationHarness, ec2: Any
+) -> None:
+    _, vpc = create_network(harness)
     form = f"Action=DeleteVpc&VpcId={vpc}&DryRun=true".encode()
     with mock.patch.object(AUDIT, "record_request") as record:
-        assert site.call("POST", "/", who="demo", raw=form, prefix="/ec2").status == 412
+        assert harness.call("POST", "/", who="demo", raw=form, prefix="/ec2").status == 412
         ec2.delete_vpc(VpcId=vpc)
     events = [(call.args[1].action, call.args[2]) for call in record.call_args_list]
     assert events == [("DeleteVpc", 412), ("DELETE", 204), ("DeleteVpc", 200)]
 
 
 def test_the_work_of_a_transaction_is_limited(
-    site: OrchestrationHarness, ec2: Any, monkeypatch: pytest.MonkeyPatch
+    harness: OrchestrationHarness, ec2: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dispatch, "CALLS_MAX", 5)
-    vpcs = [create_network(site)[1] for _ in range(4)]
+    vpcs = [create_network(harness)[1] for _ in range(4)]
     ec2.create_tags(Resources=vpcs[:1] * 50, Tags=as_tags({"a": "1"}))
     assert error_code(ec2.create_tags, Resources=vpcs, Tags=as_tags({"a": "2"})) == "InvalidRequest"
     assert tags_of(ec2, vpcs[0]) == {"a": "1"}
@@ -140,10 +151,12 @@ def test_a_key_without_an_algorithm_is_rejected() -> None:
         key_pairs.openssh_form(base64.b64encode(bytes(30)))
 
 
-def test_a_lock_protects_the_settings_in_the_record(site: OrchestrationHarness, ec2: Any) -> None:
-    instance = launch(site, ec2)
-    (server,) = call_service(site, "GET", SERVERS)["servers"]
-    call_service(site, "POST", f"{SERVERS}/{server['id']}/action", {"lock": None})
+def test_a_lock_protects_the_settings_in_the_record(
+    harness: OrchestrationHarness, ec2: Any
+) -> None:
+    instance = launch(harness, ec2)
+    (server,) = call_service(harness, "GET", SERVERS)["servers"]
+    call_service(harness, "POST", f"{SERVERS}/{server['id']}/action", {"lock": None})
     target = {"InstanceId": instance}
     for action, parameters in (
         (ec2.modify_instance_metadata_options, target | {"HttpTokens": "optional"}),
@@ -154,8 +167,8 @@ def test_a_lock_protects_the_settings_in_the_record(site: OrchestrationHarness, 
         assert error_code(action, **parameters) == "IncorrectState"
 
 
-def test_a_reader_sees_no_user_data(site: OrchestrationHarness, ec2: Any) -> None:
+def test_a_reader_sees_no_user_data(harness: OrchestrationHarness, ec2: Any) -> None:
     ec2.create_launch_template(LaunchTemplateName="web", LaunchTemplateData={"UserData": "c2Vj"})
-    for client, expected in ((ec2, "c2Vj"), (ec2_client(site, "demo:reader"), None)):
+    for client, expected in ((ec2, "c2Vj"), (ec2_client(harness, "demo:reader"), None)):
         reply = client.describe_launch_template_versions(LaunchTemplateName="web")
         assert reply["LaunchTemplateVersions"][0]["LaunchTemplateData"].get("UserData") == expected

@@ -86,11 +86,11 @@ def stack_template() -> dict[str, Any]:
     return {"Resources": resources, "Outputs": outputs}
 
 
-def deploy(site: OrchestrationHarness, action: str, name: str, template: Any) -> dict[str, str]:
+def deploy(harness: OrchestrationHarness, action: str, name: str, template: Any) -> dict[str, str]:
     """Create or update a stack, and return its outputs."""
-    assert "Error" not in site.aws(action, StackName=name, TemplateBody=json.dumps(template))
-    site.finish()
-    (stack,) = site.aws("DescribeStacks", StackName=name)["Stacks"]
+    assert "Error" not in harness.aws(action, StackName=name, TemplateBody=json.dumps(template))
+    harness.finish()
+    (stack,) = harness.aws("DescribeStacks", StackName=name)["Stacks"]
     assert stack["StackStatus"] in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}, stack[
         "StackStatusReason"
     ]
@@ -100,13 +100,15 @@ def deploy(site: OrchestrationHarness, action: str, name: str, template: Any) ->
 class Shop:
     """A stack with one resource of each type."""
 
-    def __init__(self, site: OrchestrationHarness) -> None:
+    def __init__(self, harness: OrchestrationHarness) -> None:
         external = {"network": {"name": "outer", "router:external": True}}
-        network = site.admin("POST", "/networks", external, prefix="/network/v2.0").body["network"]
+        network = harness.admin("POST", "/networks", external, prefix="/network/v2.0").body[
+            "network"
+        ]
         subnet = {"network_id": network["id"], "cidr": "203.0.113.0/24", "ip_version": 4}
-        site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
-        self.site, self.ec2 = site, ec2_client(site)
-        self.outputs = deploy(site, "CreateStack", "shop", stack_template())
+        harness.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
+        self.harness, self.ec2 = harness, ec2_client(harness)
+        self.outputs = deploy(harness, "CreateStack", "shop", stack_template())
 
     def describe(self, noun: str, where: Any = None, **parameters: Any) -> list[Any]:
         if where:
@@ -117,9 +119,9 @@ class Shop:
 
 @pytest.fixture(scope="module")
 def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
-    site = OrchestrationHarness(tmp_path_factory.mktemp("shop"))
-    yield Shop(site)
-    site.close()
+    harness = OrchestrationHarness(tmp_path_factory.mktemp("shop"))
+    yield Shop(harness)
+    harness.close()
 
 
 @pytest.mark.parametrize("name", DESCRIBED)
@@ -171,22 +173,24 @@ def test_a_group_member_has_the_tags_of_its_group(shop: Shop) -> None:
 
 
 def test_another_project_cannot_tag_by_uuid(shop: Shop) -> None:
-    other, tags = ec2_client(shop.site, "other"), [{"Key": "a", "Value": "b"}]
+    other, tags = ec2_client(shop.harness, "other"), [{"Key": "a", "Value": "b"}]
     assert error_code(other.create_tags, Resources=[shop.outputs["Web"]], Tags=tags) == "InvalidID"
 
 
 def test_an_ec2_id_finds_its_stack(shop: Shop) -> None:
     instance_id = ids.INSTANCE.ec2_id(shop.outputs["Web"])
-    found = shop.site.aws("DescribeStackResources", PhysicalResourceId=instance_id)
+    found = shop.harness.aws("DescribeStackResources", PhysicalResourceId=instance_id)
     assert {resource["StackName"] for resource in found["StackResources"]} == {"shop"}
 
 
-def test_changing_the_form_of_an_id_replaces_nothing(site: OrchestrationHarness, ec2: Any) -> None:
+def test_changing_the_form_of_an_id_replaces_nothing(
+    harness: OrchestrationHarness, ec2: Any
+) -> None:
     outer = {"Type": "AWS::EC2::VPC", "Properties": {"CidrBlock": "10.7.0.0/16"}}
     disk = {"Type": "AWS::EC2::Volume", "Properties": {"Size": 1}}
     outputs = {name: {"Value": {"Ref": name}} for name in ("Vpc", "Disk")}
     base = {"Resources": {"Vpc": outer, "Disk": disk}, "Outputs": outputs}
-    uuids = deploy(site, "CreateStack", "base", base)
+    uuids = deploy(harness, "CreateStack", "base", base)
 
     def template(vpc: str, volume: str, image: str) -> dict[str, Any]:
         properties = {
@@ -200,10 +204,10 @@ def test_changing_the_form_of_an_id_replaces_nothing(site: OrchestrationHarness,
         }
         return {"Resources": resources, "Outputs": {"Id": {"Value": {"Ref": "Instance"}}}}
 
-    created = deploy(site, "CreateStack", "app", template(uuids["Vpc"], uuids["Disk"], IMAGE))
+    created = deploy(harness, "CreateStack", "app", template(uuids["Vpc"], uuids["Disk"], IMAGE))
     ec2_ids = ids.VPC.ec2_id(uuids["Vpc"]), ids.EBS_VOLUME.ec2_id(uuids["Disk"])
     changed = template(*ec2_ids, ids.AMI.ec2_id(IMAGE))
-    assert deploy(site, "UpdateStack", "app", changed) == created
+    assert deploy(harness, "UpdateStack", "app", changed) == created
     del changed["Resources"]["VolumeAttachment"]
-    assert deploy(site, "UpdateStack", "app", changed) == created
+    assert deploy(harness, "UpdateStack", "app", changed) == created
     assert ec2.describe_volumes(VolumeIds=[uuids["Disk"]])["Volumes"][0]["State"] == "available"

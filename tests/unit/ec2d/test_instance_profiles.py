@@ -39,19 +39,19 @@ WEB = {"Name": "web"}
 class Guest:
     """A server's view of the metadata service."""
 
-    def __init__(self, site: OrchestrationHarness, server_id: str) -> None:
-        self.site, self.uuid, self.id = site, server_id, INSTANCE.ec2_id(server_id)
-        port = next(port for port in site.networks.ports.values() if port.device_id == server_id)
-        self.proxy = MetadataProxy(site.env, InProcessLink(site, "node1"))
+    def __init__(self, harness: OrchestrationHarness, server_id: str) -> None:
+        self.harness, self.uuid, self.id = harness, server_id, INSTANCE.ec2_id(server_id)
+        port = next(port for port in harness.networks.ports.values() if port.device_id == server_id)
+        self.proxy = MetadataProxy(harness.env, InProcessLink(harness, "node1"))
         self.proxy.owner = lambda *_: port.id
-        assert site.authority is not None
-        self.lookup = cached_key_lookup(site.authority)
+        assert harness.authority is not None
+        self.lookup = cached_key_lookup(harness.authority)
 
     def call(self, method: str, path: str, headers: Any = ()) -> Any:
         encoded = {name.lower().encode(): value.encode() for name, value in dict(headers).items()}
         request = Request(method, path, "", encoded)
         request.body.finish()
-        reply = self.site.run(self.proxy._handle("", asyncio.Semaphore(), request))
+        reply = self.harness.run(self.proxy._handle("", asyncio.Semaphore(), request))
         return SimpleNamespace(
             status_code=reply.status,
             url=request.path,
@@ -71,45 +71,45 @@ class Guest:
 
     def key(self, credentials: dict[str, str]) -> Any:
         """Return the result of a cached lookup, as the object store makes it."""
-        return self.site.run(self.lookup(credentials["access_key"], credentials["token"]))
+        return self.harness.run(self.lookup(credentials["access_key"], credentials["token"]))
 
 
-def iam(site: OrchestrationHarness, action: str, **parameters: Any) -> Any:
-    return site.run(site.iam(PROJECTS["demo"], "someone", action, parameters))
+def iam(harness: OrchestrationHarness, action: str, **parameters: Any) -> Any:
+    return harness.run(harness.iam(PROJECTS["demo"], "someone", action, parameters))
 
 
 @pytest.fixture
 def network(identity: OrchestrationHarness) -> str:
     """Start the EC2 metadata service, and return the ID of a network of the project."""
-    site, prefix = identity, "/network/v2.0"
-    assert site.authority is not None
-    InstanceMetadata(site.ec2d, IdentityAPI(site.authority)).register(site.service)
-    network_id = site.call("POST", "/networks", {"network": {}}, prefix=prefix).body["network"][
+    harness, prefix = identity, "/network/v2.0"
+    assert harness.authority is not None
+    InstanceMetadata(harness.ec2d, IdentityAPI(harness.authority)).register(harness.service)
+    network_id = harness.call("POST", "/networks", {"network": {}}, prefix=prefix).body["network"][
         "id"
     ]
     subnet = {"network_id": network_id, "ip_version": 4, "cidr": "10.9.0.0/24"}
-    assert site.call("POST", "/subnets", {"subnet": subnet}, prefix=prefix).status == 201
+    assert harness.call("POST", "/subnets", {"subnet": subnet}, prefix=prefix).status == 201
     return str(network_id)
 
 
 @pytest.fixture
-def guest(site: OrchestrationHarness, network: str) -> Guest:
+def guest(harness: OrchestrationHarness, network: str) -> Guest:
     """Return a guest without a profile, in a project with the profile and role `web`."""
-    iam(site, "CreateRole", RoleName="web", AssumeRolePolicyDocument=TRUST)
-    iam(site, "CreateInstanceProfile", InstanceProfileName="web")
-    iam(site, "AddRoleToInstanceProfile", InstanceProfileName="web", RoleName="web")
-    return Guest(site, site.boot(networks=[{"uuid": network}])["id"])
+    iam(harness, "CreateRole", RoleName="web", AssumeRolePolicyDocument=TRUST)
+    iam(harness, "CreateInstanceProfile", InstanceProfileName="web")
+    iam(harness, "AddRoleToInstanceProfile", InstanceProfileName="web", RoleName="web")
+    return Guest(harness, harness.boot(networks=[{"uuid": network}])["id"])
 
 
 def associate(guest: Guest) -> str:
-    reply = ec2_client(guest.site, ADMIN).associate_iam_instance_profile(
+    reply = ec2_client(guest.harness, ADMIN).associate_iam_instance_profile(
         InstanceId=guest.id, IamInstanceProfile=WEB
     )
     return str(reply["IamInstanceProfileAssociation"]["AssociationId"])
 
 
 def test_keys_are_cached_renewed_and_revoked(guest: Guest, ec2: Any) -> None:
-    site, old_id = guest.site, guest.call("GET", "/latest/meta-data/instance-id").text
+    harness, old_id = guest.harness, guest.call("GET", "/latest/meta-data/instance-id").text
     assert guest.credentials() == {}
     association = associate(guest)
     first = guest.credentials()
@@ -117,7 +117,7 @@ def test_keys_are_cached_renewed_and_revoked(guest: Guest, ec2: Any) -> None:
     assert (key.role, key.secret, key.parent.user_id) == ("web", first["secret_key"], PRINCIPAL)
     assert guest.credentials()["access_key"] == first["access_key"]
     assert guest.call("GET", "/latest/meta-data/instance-id").text == old_id != guest.id
-    site.env.advance(SESSION_S - 600)
+    harness.env.advance(SESSION_S - 600)
     assert guest.credentials()["access_key"] != first["access_key"]
     assert guest.key(first) is not None
 
@@ -126,8 +126,8 @@ def test_keys_are_cached_renewed_and_revoked(guest: Guest, ec2: Any) -> None:
     associate(guest)
     second = guest.credentials()
     assert (guest.key(first), guest.key(second).role) == (None, "web")
-    site.call("DELETE", f"/servers/{guest.uuid}")
-    site.run_until_idle()
+    harness.call("DELETE", f"/servers/{guest.uuid}")
+    harness.run_until_idle()
     assert guest.key(second) is None
     assert ec2.describe_iam_instance_profile_associations()["IamInstanceProfileAssociations"] == []
 
@@ -135,30 +135,30 @@ def test_keys_are_cached_renewed_and_revoked(guest: Guest, ec2: Any) -> None:
 def test_keys_need_a_passed_role_a_trust_policy_and_a_private_network(
     guest: Guest, ec2: Any
 ) -> None:
-    site, request = guest.site, {"InstanceId": guest.id, "IamInstanceProfile": WEB}
+    harness, request = guest.harness, {"InstanceId": guest.id, "IamInstanceProfile": WEB}
     assert error_code(ec2.associate_iam_instance_profile, **request) == "UnauthorizedOperation"
     template = {"LaunchTemplateName": "web", "LaunchTemplateData": {"IamInstanceProfile": WEB}}
     assert error_code(ec2.create_launch_template, **template) == "UnauthorizedOperation"
     associate(guest)
     assert error_code(ec2.associate_iam_instance_profile, **request) == "IncorrectState"
     with pytest.raises(Refused, match="remove roles from instance profile"):
-        iam(site, "DeleteRole", RoleName="web")
+        iam(harness, "DeleteRole", RoleName="web")
     credentials = guest.credentials()
     assert guest.key(credentials) is not None
 
-    on_shared = Guest(site, site.boot(networks=[{"uuid": NETWORK}])["id"])
+    on_shared = Guest(harness, harness.boot(networks=[{"uuid": NETWORK}])["id"])
     associate(on_shared)
     assert json.loads(on_shared.call("GET", KEYS + "web").text)["Code"] == "UntrustedNetwork"
 
     for principal in ({"Service": "emr-serverless.amazonaws.com"}, {"AWS": "*"}):
         trust = document_of(Action="sts:AssumeRole", Principal=principal)
-        iam(site, "UpdateAssumeRolePolicy", RoleName="web", PolicyDocument=trust)
+        iam(harness, "UpdateAssumeRolePolicy", RoleName="web", PolicyDocument=trust)
         assert (guest.key(credentials), guest.credentials()) == (None, {})
 
 
 def test_tokens_and_metadata_options(guest: Guest, ec2: Any, network: str) -> None:
     path, token_path = "/latest/meta-data/placement/region", "/latest/api/token"
-    other = Guest(guest.site, guest.site.boot(networks=[{"uuid": network}])["id"])
+    other = Guest(guest.harness, guest.harness.boot(networks=[{"uuid": network}])["id"])
     modify = ec2.modify_instance_metadata_options
     assert guest.call("GET", path).text == "RegionOne"
     modify(InstanceId=guest.id, HttpTokens="required", HttpPutResponseHopLimit=2)
@@ -173,7 +173,7 @@ def test_tokens_and_metadata_options(guest: Guest, ec2: Any, network: str) -> No
     document = guest.call("GET", "/latest/dynamic/instance-identity/document", token).text
     assert json.loads(document)["instanceId"] == guest.id
     assert other.call("GET", path, token).status_code == 401
-    guest.site.env.advance(61)
+    guest.harness.env.advance(61)
     assert guest.call("GET", path, token).status_code == 401
     modify(InstanceId=guest.id, HttpEndpoint="disabled")
     assert guest.call("PUT", token_path, {TTL_HEADER: "60"}).status_code == 403
@@ -183,11 +183,11 @@ def test_tokens_and_metadata_options(guest: Guest, ec2: Any, network: str) -> No
 
 
 def test_only_an_administrators_stack_gives_a_role_to_an_instance(
-    site: OrchestrationHarness, network: str
+    harness: OrchestrationHarness, network: str
 ) -> None:
-    listed = site.call("GET", f"/subnets?network_id={network}", prefix="/network/v2.0")
+    listed = harness.call("GET", f"/subnets?network_id={network}", prefix="/network/v2.0")
     subnet = listed.body["subnets"][0]["id"]
-    flavor = site.call("GET", "/flavors").body["flavors"][0]["id"]
+    flavor = harness.call("GET", "/flavors").body["flavors"][0]["id"]
 
     def instance(profile: Any) -> dict[str, Any]:
         fields = {"ImageId": IMAGE, "InstanceType": flavor, "SubnetId": subnet}
@@ -207,20 +207,20 @@ def test_only_an_administrators_stack_gives_a_role_to_an_instance(
             server=instance({"get_resource": "profile"}),
         )
 
-    unknown = site.stack("POST", "/validate", {"template": template(READ_ONLY + "2")})
+    unknown = harness.stack("POST", "/validate", {"template": template(READ_ONLY + "2")})
     assert "ReadOnlyAccess2 is not supported" in str(unknown.body)
-    assert site.make(template(READ_ONLY), who=ADMIN)["stack_status"] == "CREATE_COMPLETE"
-    guest = Guest(site, site.told()["server"])
+    assert harness.create(template(READ_ONLY), who=ADMIN)["stack_status"] == "CREATE_COMPLETE"
+    guest = Guest(harness, harness.outputs()["server"])
     credentials = guest.credentials()
     assert guest.call("GET", "/latest/meta-data/instance-id").text == guest.id
     assert len(guest.key(credentials).policies[0]) == 2
-    assert site.change(template(), who=ADMIN)["stack_status"] == "UPDATE_COMPLETE"
+    assert harness.change(template(), who=ADMIN)["stack_status"] == "UPDATE_COMPLETE"
     assert len(guest.key(credentials).policies[0]) == 1
     renamed = template()
     renamed["resources"]["renamed"] = renamed["resources"].pop("policy")
-    assert site.change(renamed, who=ADMIN)["stack_status"] == "UPDATE_COMPLETE"
+    assert harness.change(renamed, who=ADMIN)["stack_status"] == "UPDATE_COMPLETE"
     assert len(guest.key(credentials).policies[0]) == 1
-    by_member = site.make(template_of(server=instance("web")), "two")
+    by_member = harness.create(template_of(server=instance("web")), "two")
     assert "iam:PassRole" in by_member["stack_status_reason"]
-    assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
-    assert iam(site, "ListRoles")["Roles"] == []
+    assert harness.delete(who=ADMIN) == "DELETE_COMPLETE"
+    assert iam(harness, "ListRoles")["Roles"] == []

@@ -20,8 +20,8 @@ def filters(values: dict[str, str]) -> list[dict[str, Any]]:
     return [{"Name": name, "Values": [value]} for name, value in values.items()]
 
 
-def test_instance_lifecycle(site: OrchestrationHarness, ec2: Any) -> None:
-    instance = launch(site, ec2, UserData="first", DisableApiTermination=True)
+def test_instance_lifecycle(harness: OrchestrationHarness, ec2: Any) -> None:
+    instance = launch(harness, ec2, UserData="first", DisableApiTermination=True)
     target, listed = {"InstanceId": instance}, {"InstanceIds": [instance]}
     described = show(ec2, instance)
     assert (described["State"]["Name"], described["InstanceType"]) == ("running", "t3.nano")
@@ -29,7 +29,7 @@ def test_instance_lifecycle(site: OrchestrationHarness, ec2: Any) -> None:
     assert ec2.describe_instance_status()["InstanceStatuses"][0]["InstanceStatus"]["Status"] == "ok"
     assert "Output" in ec2.get_console_output(**target)
     assert (
-        error_code(ec2_client(site, "other").stop_instances, **listed)
+        error_code(ec2_client(harness, "other").stop_instances, **listed)
         == "InvalidInstanceID.NotFound"
     )
     larger = {"InstanceType": {"Value": "t3.micro"}}
@@ -38,7 +38,7 @@ def test_instance_lifecycle(site: OrchestrationHarness, ec2: Any) -> None:
     assert (
         ec2.stop_instances(**listed)["StoppingInstances"][0]["CurrentState"]["Name"] == "stopping"
     )
-    site.run_until_idle()
+    harness.run_until_idle()
     ec2.modify_instance_attribute(**target, **larger)
     ec2.modify_instance_attribute(**target, UserData={"Value": b"second"})
     user_data = ec2.describe_instance_attribute(**target, Attribute="userData")["UserData"]["Value"]
@@ -46,8 +46,8 @@ def test_instance_lifecycle(site: OrchestrationHarness, ec2: Any) -> None:
     assert (
         ec2.start_instances(**listed)["StartingInstances"][0]["CurrentState"]["Name"] == "pending"
     )
-    site.run_until_idle()
-    (server,) = call_service(site, "GET", "/compute/v2.1/servers/detail")["servers"]
+    harness.run_until_idle()
+    (server,) = call_service(harness, "GET", "/compute/v2.1/servers/detail")["servers"]
     assert (server["status"], server["flavor"]["id"]) == ("ACTIVE", "2")
     assert show(ec2, instance)["InstanceType"] == "t3.micro"
     ec2.reboot_instances(**listed)
@@ -58,7 +58,7 @@ def test_instance_lifecycle(site: OrchestrationHarness, ec2: Any) -> None:
     assert error_code(ec2.terminate_instances, **listed) == "OperationNotPermitted"
     ec2.modify_instance_attribute(**target, Attribute="disableApiTermination", Value="false")
     ec2.terminate_instances(**listed)
-    site.run_until_idle()
+    harness.run_until_idle()
     assert show(ec2, instance)["State"]["Name"] == "terminated"
     assert (
         ec2.describe_network_interfaces(Filters=filters({"status": "available"}))[
@@ -66,15 +66,15 @@ def test_instance_lifecycle(site: OrchestrationHarness, ec2: Any) -> None:
         ]
         == []
     )
-    site.advance_clock(3601)
+    harness.advance_clock(3601)
     assert ec2.describe_instances()["Reservations"] == []
 
 
-def test_launch_in_a_vpc_with_public_addresses(site: OrchestrationHarness, ec2: Any) -> None:
+def test_launch_in_a_vpc_with_public_addresses(harness: OrchestrationHarness, ec2: Any) -> None:
     external = {"name": "outer", "router:external": True}
-    network = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0").body
+    network = harness.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0").body
     fields = {"network_id": network["network"]["id"], "cidr": "203.0.113.0/24", "ip_version": 4}
-    site.admin("POST", "/subnets", {"subnet": fields}, prefix="/network/v2.0")
+    harness.admin("POST", "/subnets", {"subnet": fields}, prefix="/network/v2.0")
     vpc = ec2.create_vpc(CidrBlock="10.9.0.0/16")["Vpc"]["VpcId"]
     ec2.create_subnet(VpcId=vpc, CidrBlock="10.9.0.0/24")
     subnet = ec2.create_subnet(VpcId=vpc, CidrBlock="10.9.1.0/24")["Subnet"]["SubnetId"]
@@ -83,7 +83,9 @@ def test_launch_in_a_vpc_with_public_addresses(site: OrchestrationHarness, ec2: 
     ec2.attach_internet_gateway(InternetGatewayId=gateway, VpcId=vpc)
     group = ec2.create_security_group(GroupName="web", Description="web", VpcId=vpc)["GroupId"]
     tags = [{"ResourceType": "instance", "Tags": [{"Key": "team", "Value": "shop"}]}]
-    launch(site, ec2, SubnetId=subnet, SecurityGroupIds=[group], MaxCount=2, TagSpecifications=tags)
+    launch(
+        harness, ec2, SubnetId=subnet, SecurityGroupIds=[group], MaxCount=2, TagSpecifications=tags
+    )
     selected = {"tag:team": "shop", "instance.group-name": "web", "private-ip-address": "10.9.1.*"}
     (reservation,) = ec2.describe_instances(Filters=filters(selected))["Reservations"]
     launched = reservation["Instances"]
@@ -91,8 +93,8 @@ def test_launch_in_a_vpc_with_public_addresses(site: OrchestrationHarness, ec2: 
     assert len({instance["PublicIpAddress"] for instance in launched}) == 2
     assert ec2.describe_addresses()["Addresses"] == []
     ec2.terminate_instances(InstanceIds=[instance["InstanceId"] for instance in launched])
-    site.run_until_idle()
-    assert call_service(site, "GET", "/network/v2.0/floatingips")["floatingips"] == []
+    harness.run_until_idle()
+    assert call_service(harness, "GET", "/network/v2.0/floatingips")["floatingips"] == []
     ec2.delete_subnet(SubnetId=subnet)
 
 
@@ -106,8 +108,8 @@ def test_instance_names_its_launch_template(ec2: Any) -> None:
     assert len(ec2.describe_instances(Filters=selected)["Reservations"]) == 1
 
 
-def test_failed_launch_creates_nothing(site: OrchestrationHarness, ec2: Any) -> None:
-    ports = call_service(site, "GET", "/network/v2.0/ports")
+def test_failed_launch_creates_nothing(harness: OrchestrationHarness, ec2: Any) -> None:
+    ports = call_service(harness, "GET", "/network/v2.0/ports")
     for parameters, code in (
         ({"DryRun": True}, "DryRunOperation"),
         ({"KeyName": "missing"}, "InvalidKeyPair.NotFound"),
@@ -120,20 +122,20 @@ def test_failed_launch_creates_nothing(site: OrchestrationHarness, ec2: Any) -> 
     ):
         assert error_code(ec2.run_instances, **LAUNCH | parameters) == code
     assert ec2.describe_instances()["Reservations"] == []
-    assert call_service(site, "GET", "/network/v2.0/ports") == ports
+    assert call_service(harness, "GET", "/network/v2.0/ports") == ports
 
 
-def test_volumes_keep_their_device_names(site: OrchestrationHarness, ec2: Any) -> None:
-    instance = launch(site, ec2)
+def test_volumes_keep_their_device_names(harness: OrchestrationHarness, ec2: Any) -> None:
+    instance = launch(harness, ec2)
     created = ec2.create_volume(Size=1, AvailabilityZone="nova", VolumeType="gp3", Iops=3000)
     assert (created["Iops"], created["Throughput"]) == (3000, 125)
     volume = created["VolumeId"]
-    site.run_until_idle()
+    harness.run_until_idle()
     attachment = {"VolumeId": volume, "InstanceId": instance, "Device": "/dev/sdf"}
     assert ec2.attach_volume(**attachment)["State"] == "attaching"
     assert error_code(ec2.attach_volume, **attachment) == "VolumeInUse"
     assert ec2.describe_volumes()["Volumes"][0]["State"] == "available"  # A snapshot would fail.
-    site.run_until_idle()
+    harness.run_until_idle()
     selected = filters({"attachment.device": "/dev/sdf", "attachment.status": "attached"})
     (described,) = ec2.describe_volumes(Filters=selected)["Volumes"]
     assert (described["State"], described["VolumeType"], described["Tags"]) == ("in-use", "gp3", [])
@@ -142,12 +144,12 @@ def test_volumes_keep_their_device_names(site: OrchestrationHarness, ec2: Any) -
     assert show(ec2, instance)["BlockDeviceMappings"][0]["Ebs"]["DeleteOnTermination"]
     assert error_code(ec2.modify_volume, VolumeId=volume, Iops=4000) == "UnsupportedOperation"
     ec2.modify_volume(VolumeId=volume, Size=2, VolumeType="io2", Iops=0)
-    site.run_until_idle()
+    harness.run_until_idle()
     (modification,) = ec2.describe_volumes_modifications()["VolumesModifications"]
     assert modification["ModificationState"] == "completed"
     snapshot = ec2.create_snapshot(VolumeId=volume)["SnapshotId"]
     assert ec2.detach_volume(VolumeId=volume)["State"] == "detaching"
-    site.run_until_idle()
+    harness.run_until_idle()
     assert ec2.describe_snapshots()["Snapshots"][0]["State"] == "completed"
     shared = ec2.describe_snapshot_attribute(
         SnapshotId=snapshot, Attribute="createVolumePermission"
@@ -156,16 +158,16 @@ def test_volumes_keep_their_device_names(site: OrchestrationHarness, ec2: Any) -
     assert error_code(ec2.delete_volume, VolumeId=volume) == "VolumeInUse"
     ec2.delete_snapshot(SnapshotId=snapshot)
     ec2.delete_volume(VolumeId=volume)
-    site.run_until_idle()
+    harness.run_until_idle()
     assert error_code(ec2.describe_volumes, VolumeIds=[volume]) == "InvalidVolume.NotFound"
 
 
-def test_image_of_an_instance_with_volumes(site: OrchestrationHarness, ec2: Any) -> None:
+def test_image_of_an_instance_with_volumes(harness: OrchestrationHarness, ec2: Any) -> None:
     disks = [{"DeviceName": name, "Ebs": {"VolumeSize": 1}} for name in ("/dev/xvda", "/dev/sdf")]
-    instance = launch(site, ec2, BlockDeviceMappings=disks)
+    instance = launch(harness, ec2, BlockDeviceMappings=disks)
     assert show(ec2, instance)["ImageId"] == AMI
     image = ec2.create_image(InstanceId=instance, Name="copy")["ImageId"]
-    site.run_until_idle()
+    harness.run_until_idle()
     (described,) = ec2.describe_images(Owners=["self"], Filters=filters({"name": "co*"}))["Images"]
     assert (described["State"], described["RootDeviceName"]) == ("available", "/dev/xvda")
     assert (
@@ -174,13 +176,13 @@ def test_image_of_an_instance_with_volumes(site: OrchestrationHarness, ec2: Any)
     snapshot = described["BlockDeviceMappings"][1]["Ebs"]["SnapshotId"]
     assert error_code(ec2.delete_snapshot, SnapshotId=snapshot) == "InvalidSnapshot.InUse"
     larger = [{"DeviceName": "/dev/xvda", "Ebs": {"VolumeSize": 2}}]
-    copy = launch(site, ec2, ImageId=image, BlockDeviceMappings=larger)
+    copy = launch(harness, ec2, ImageId=image, BlockDeviceMappings=larger)
     volumes = ec2.describe_volumes(Filters=filters({"attachment.instance-id": copy}))["Volumes"]
     sizes = {volume["Attachments"][0]["Device"]: volume["Size"] for volume in volumes}
     assert sizes == {"/dev/xvda": 2, "/dev/sdf": 1}
     ec2.deregister_image(ImageId=image)
     volume = ec2.create_volume(Size=1, AvailabilityZone="nova")["VolumeId"]
-    site.run_until_idle()
+    harness.run_until_idle()
     ec2.attach_volume(VolumeId=volume, InstanceId=instance, Device="/dev/sdg")
     assert error_code(ec2.create_image, InstanceId=instance, Name="early").startswith("Incorrect")
 
@@ -230,40 +232,40 @@ def test_descriptions_of_the_cloud(ec2: Any) -> None:
     assert permissions["LaunchPermissions"] == [{"Group": "all"}]
 
 
-def test_stack_types_accept_ec2_ids(site: OrchestrationHarness, ec2: Any) -> None:
+def test_stack_types_accept_ec2_ids(harness: OrchestrationHarness, ec2: Any) -> None:
     volume = ec2.create_volume(Size=1, AvailabilityZone="nova")["VolumeId"]
     subnet = ec2.describe_subnets(Filters=filters({"default-for-az": "true"}))["Subnets"][0][
         "SubnetId"
     ]
-    site.run_until_idle()
+    harness.run_until_idle()
     server = {"ImageId": AMI, "InstanceType": "t3.nano", "SubnetId": subnet}
     attachment = {"InstanceId": {"Ref": "Server"}, "VolumeId": volume, "Device": "/dev/sdh"}
     resources = {
         "Server": {"Type": "AWS::EC2::Instance", "Properties": server},
         "Disk": {"Type": "AWS::EC2::VolumeAttachment", "Properties": attachment},
     }
-    site.aws("CreateStack", StackName="ids", TemplateBody=json.dumps({"Resources": resources}))
-    site.finish()
+    harness.aws("CreateStack", StackName="ids", TemplateBody=json.dumps({"Resources": resources}))
+    harness.finish()
     selected = filters({"instance-type": "t3.nano", "block-device-mapping.device-name": "/dev/sdh"})
     assert len(ec2.describe_instances(Filters=selected)["Reservations"]) == 1
-    site.aws("DeleteStack", StackName="ids")
-    site.finish()
+    harness.aws("DeleteStack", StackName="ids")
+    harness.finish()
     assert ec2.describe_volumes()["Volumes"][0]["State"] == "available"
 
 
-def test_internal_compute_options_are_not_public(site: OrchestrationHarness, ec2: Any) -> None:
-    launch(site, ec2, UserData="secret")
-    (server,) = call_service(site, "GET", "/compute/v2.1/servers")["servers"]
+def test_internal_compute_options_are_not_public(harness: OrchestrationHarness, ec2: Any) -> None:
+    launch(harness, ec2, UserData="secret")
+    (server,) = call_service(harness, "GET", "/compute/v2.1/servers")["servers"]
     path = f"/servers/{server['id']}"
-    assert "user_data" not in site.call("GET", f"{path}?user_data=true").body["server"]
+    assert "user_data" not in harness.call("GET", f"{path}?user_data=true").body["server"]
     resize = {"resize": {"flavorRef": "2", "start": True}}
-    assert site.call("POST", f"{path}/action", resize).status == 400
+    assert harness.call("POST", f"{path}/action", resize).status == 400
     networks = [{"port": server["id"], "delete_on_termination": True}]
     fields = {"name": "a", "imageRef": IMAGE, "flavorRef": "1", "networks": networks}
-    assert b"delete_on_termination" in site.call("POST", "/servers", {"server": fields}).raw
+    assert b"delete_on_termination" in harness.call("POST", "/servers", {"server": fields}).raw
 
 
-def test_aws_zone_names_are_aliases(site: OrchestrationHarness, ec2: Any) -> None:
+def test_aws_zone_names_are_aliases(harness: OrchestrationHarness, ec2: Any) -> None:
     """Terraform replaces a resource whose zone differs from the requested name."""
     region = ec2.describe_regions()["Regions"][0]["RegionName"]
     zone, unknown = f"{region}b", "eu-west-1a"
@@ -271,13 +273,13 @@ def test_aws_zone_names_are_aliases(site: OrchestrationHarness, ec2: Any) -> Non
     block = {"VpcId": vpc, "CidrBlock": "10.9.0.0/24"}
     assert error_code(ec2.create_subnet, **block, AvailabilityZone=unknown).startswith("Invalid")
     subnet = ec2.create_subnet(**block, AvailabilityZone=zone)["Subnet"]
-    instance = show(ec2, launch(site, ec2, SubnetId=subnet["SubnetId"]))
+    instance = show(ec2, launch(harness, ec2, SubnetId=subnet["SubnetId"]))
     (status,) = ec2.describe_instance_status()["InstanceStatuses"]
     volume = ec2.create_volume(Size=1, AvailabilityZone=zone)
     for item in (subnet, instance["Placement"], status, volume):
         assert item["AvailabilityZone"] == zone
     assert instance["PrivateDnsName"].startswith("ip-10-9-0-")
-    (server,) = call_service(site, "GET", "/compute/v2.1/servers/detail")["servers"]
+    (server,) = call_service(harness, "GET", "/compute/v2.1/servers/detail")["servers"]
     assert server["OS-EXT-AZ:availability_zone"] == "nova"
     (listed,) = ec2.describe_availability_zones(ZoneNames=[zone])["AvailabilityZones"]
     assert listed["ZoneName"] == zone

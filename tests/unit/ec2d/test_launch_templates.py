@@ -16,7 +16,7 @@ from tests.support.orchestration_harness import (
 from tests.unit.stackd.templates import member_ids
 
 
-def test_versions_are_created_selected_and_deleted(site: OrchestrationHarness, ec2: Any) -> None:
+def test_versions_are_created_selected_and_deleted(harness: OrchestrationHarness, ec2: Any) -> None:
     def numbers(**parameters: Any) -> list[int]:
         listed = ec2.describe_launch_template_versions(**parameters)["LaunchTemplateVersions"]
         return [version["VersionNumber"] for version in listed]
@@ -26,7 +26,7 @@ def test_versions_are_created_selected_and_deleted(site: OrchestrationHarness, e
     by_id = {"LaunchTemplateId": created["LaunchTemplateId"]}
     code = error_code(ec2.create_launch_template, **web, LaunchTemplateData=data)
     assert code == "InvalidLaunchTemplateName.AlreadyExistsException"
-    code = error_code(ec2_client(site, "other").delete_launch_template, **by_id)
+    code = error_code(ec2_client(harness, "other").delete_launch_template, **by_id)
     assert code == "InvalidLaunchTemplateId.NotFound"
     add_version = ec2.create_launch_template_version
     code = error_code(add_version, **web, LaunchTemplateData={"KernelId": "k"})
@@ -69,22 +69,22 @@ def launched(flavor: str, team: str, **more: Any) -> dict[str, Any]:
 
 
 def test_stack_keeps_its_instances_through_updates_and_a_rollback(
-    site: OrchestrationHarness, ec2: Any
+    harness: OrchestrationHarness, ec2: Any
 ) -> None:
     def servers() -> list[str]:
         types = ("AWS::EC2::Instance", "AWS::AutoScaling::Instance")
-        return [server for name in types for server in member_ids(site, name)]
+        return [server for name in types for server in member_ids(harness, name)]
 
-    stack = site.make(launched("f1", "a"), disable_rollback=False)
+    stack = harness.create(launched("f1", "a"), disable_rollback=False)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     vm, member = servers()
-    assert site.change(launched("f1", "b"))["stack_status"] == "UPDATE_COMPLETE"
+    assert harness.change(launched("f1", "b"))["stack_status"] == "UPDATE_COMPLETE"
     for server in (vm, member):
-        assert site.show(server)["metadata"].items() >= {"from": "template", "team": "b"}.items()
+        assert harness.show(server)["metadata"].items() >= {"from": "template", "team": "b"}.items()
     failing = launched("f2", "b", bad=heat_test_resource(["vm", "group"], fail=True))
-    assert site.change(failing)["stack_status"] == "ROLLBACK_COMPLETE"
+    assert harness.change(failing)["stack_status"] == "ROLLBACK_COMPLETE"
     assert servers() == [vm, member]
-    assert site.change(launched("f2", "b"))["stack_status"] == "UPDATE_COMPLETE"
+    assert harness.change(launched("f2", "b"))["stack_status"] == "UPDATE_COMPLETE"
     assert (servers()[0] != vm, servers()[1]) == (True, member)
-    assert site.delete() == "DELETE_COMPLETE"
+    assert harness.delete() == "DELETE_COMPLETE"
     assert ec2.describe_launch_templates()["LaunchTemplates"] == []

@@ -22,29 +22,29 @@ from tests.support.orchestration_harness import OrchestrationHarness
 CONFORMANCE_PAGE = Path(__file__).parents[3] / "docs" / "reference" / "conformance-ec2.md"
 
 
-def error_of(site: OrchestrationHarness, **form: str) -> tuple[str, str]:
+def error_of(harness: OrchestrationHarness, **form: str) -> tuple[str, str]:
     """Send a raw request that must fail, and return the error's code and message."""
-    reply = site.call("POST", "/", who="demo", raw=urlencode(form).encode(), prefix="/ec2")
+    reply = harness.call("POST", "/", who="demo", raw=urlencode(form).encode(), prefix="/ec2")
     match = re.search("<Code>(.*)</Code><Message>(.*)</Message>", reply.raw.decode())
     assert reply.status == 400
     assert match is not None
     return match[1], match[2]
 
 
-def test_every_action_is_implemented_or_rejected(site: OrchestrationHarness, ec2: Any) -> None:
+def test_every_action_is_implemented_or_rejected(harness: OrchestrationHarness, ec2: Any) -> None:
     names = set(ec2.meta.service_model.operation_names)
     assert set(ACTIONS) <= names
     for name in sorted(names - set(ACTIONS)):
         expected = "UnsupportedOperation", f"The action {name} is not supported."
-        assert error_of(site, Action=name) == expected
-    assert error_of(site, Action="Invented")[0] == "InvalidAction"
-    assert error_of(site)[0] == "MissingAction"
+        assert error_of(harness, Action=name) == expected
+    assert error_of(harness, Action="Invented")[0] == "InvalidAction"
+    assert error_of(harness)[0] == "MissingAction"
 
 
-def test_every_action_needs_a_role(site: OrchestrationHarness) -> None:
+def test_every_action_needs_a_role(harness: OrchestrationHarness) -> None:
     def status_of(who: str | None, action: str) -> int:
         raw = urlencode({"Action": action, "Unsupported": "x"}).encode()
-        return site.call("POST", "/", who=who, raw=raw, prefix="/ec2").status
+        return harness.call("POST", "/", who=who, raw=raw, prefix="/ec2").status
 
     for action in ACTIONS:
         only_reads = action.startswith(("Describe", "Get"))
@@ -94,7 +94,7 @@ def test_parser_inverts_the_serializer_of_botocore(ec2: Any) -> None:
         assert parse_request(model, name, {k: str(v) for k, v in form.items()}) == expected
 
 
-def test_malformed_parameters_are_rejected_by_name(site: OrchestrationHarness) -> None:
+def test_malformed_parameters_are_rejected_by_name(harness: OrchestrationHarness) -> None:
     cases = [
         ("DescribeTags", {"Colour": "red"}, "UnknownParameter", "Colour"),
         ("DescribeTags", {"Filter.1.Colour": "a"}, "UnknownParameter", "Filter.1.Colour"),
@@ -105,7 +105,7 @@ def test_malformed_parameters_are_rejected_by_name(site: OrchestrationHarness) -
         ("CreateTags", {"Tag.1.Key": "a"}, "MissingParameter", "ResourceId"),
     ]
     for action, form, expected_code, name in cases:
-        code, message = error_of(site, Action=action, **form)
+        code, message = error_of(harness, Action=action, **form)
         assert code == expected_code
         assert name in message
 
@@ -120,7 +120,7 @@ def test_unsupported_parameters_are_rejected(parameters: dict[str, Any]) -> None
         reject_unsupported("X", parameters, supported)
 
 
-def test_a_client_token_creates_one_resource(site: OrchestrationHarness, ec2: Any) -> None:
+def test_a_client_token_creates_one_resource(harness: OrchestrationHarness, ec2: Any) -> None:
     request = {"AvailabilityZone": "nova", "Size": 1, "ClientToken": "once"}
     assert error_code(ec2.create_volume, **request, DryRun=True) == "DryRunOperation"
     assert ec2.describe_volumes()["Volumes"] == []
@@ -128,4 +128,4 @@ def test_a_client_token_creates_one_resource(site: OrchestrationHarness, ec2: An
     assert ec2.create_volume(**request)["VolumeId"] == volume_id
     assert error_code(ec2.create_volume, **request | {"Size": 2}) == "IdempotentParameterMismatch"
     assert [volume["VolumeId"] for volume in ec2.describe_volumes()["Volumes"]] == [volume_id]
-    assert ec2_client(site, "other").create_volume(**request)["VolumeId"] != volume_id
+    assert ec2_client(harness, "other").create_volume(**request)["VolumeId"] != volume_id

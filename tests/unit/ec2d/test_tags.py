@@ -12,39 +12,39 @@ from tests.support.orchestration_harness import OrchestrationHarness, call_servi
 from tests.unit.ec2d.ec2_resources import as_tags, create_network, tags_of
 
 
-def test_tags_are_stored_on_the_openstack_resource(site: OrchestrationHarness, ec2: Any) -> None:
-    path, vpc = create_network(site, "first")
+def test_tags_are_stored_on_the_openstack_resource(harness: OrchestrationHarness, ec2: Any) -> None:
+    path, vpc = create_network(harness, "first")
     assert tags_of(ec2, vpc) == {"Name": "first"}
     tags = {"Name": "second", "team": "a=b", "a=b": "<c>", "long": "x" * 256}
     ec2.create_tags(Resources=[vpc], Tags=as_tags(tags))
     assert tags_of(ec2, vpc) == tags
-    network = call_service(site, "GET", path)["network"]
+    network = call_service(harness, "GET", path)["network"]
     assert (network["name"], network["tags"]) == ("second", ["team=a=b"])
 
     ec2.delete_tags(Resources=[vpc], Tags=[{"Key": "Name"}, {"Key": "team", "Value": "other"}])
     assert set(tags_of(ec2, vpc)) == {"team", "a=b", "long"}
     ec2.delete_tags(Resources=[vpc])
     assert tags_of(ec2, vpc) == {}
-    call_service(site, "PUT", path, {"network": {"name": "third"}})
+    call_service(harness, "PUT", path, {"network": {"name": "third"}})
     assert tags_of(ec2, vpc) == {"Name": "third"}
 
 
-def test_records_of_deleted_resources_are_removed(site: OrchestrationHarness, ec2: Any) -> None:
-    (path, deleted), (_, surviving) = create_network(site), create_network(site)
+def test_records_of_deleted_resources_are_removed(harness: OrchestrationHarness, ec2: Any) -> None:
+    (path, deleted), (_, surviving) = create_network(harness), create_network(harness)
     ec2.create_tags(Resources=[deleted, surviving], Tags=as_tags({"a=b": "c"}))
-    call_service(site, "DELETE", path)
+    call_service(harness, "DELETE", path)
 
     async def remaining() -> int:
-        await clean_up(site.ec2d)
-        async with site.database.read() as db:
+        await clean_up(harness.ec2d)
+        async with harness.database.read() as db:
             return await rows.count(db, record)
 
-    assert site.run(remaining()) == 1
+    assert harness.run(remaining()) == 1
     assert tags_of(ec2, surviving) == {"a=b": "c"}
 
 
-def test_failed_action_and_dry_run_change_nothing(site: OrchestrationHarness, ec2: Any) -> None:
-    _, vpc = create_network(site)
+def test_failed_action_and_dry_run_change_nothing(harness: OrchestrationHarness, ec2: Any) -> None:
+    _, vpc = create_network(harness)
     create, tags = ec2.create_tags, as_tags({"a": "b"})
     assert error_code(create, Resources=[vpc], Tags=tags, DryRun=True) == "DryRunOperation"
     missing = "vpc-" + "1" * 17
@@ -56,20 +56,20 @@ def test_failed_action_and_dry_run_change_nothing(site: OrchestrationHarness, ec
     assert tags_of(ec2, vpc) == {}
 
 
-def test_an_account_is_one_project(site: OrchestrationHarness) -> None:
-    _, vpc = create_network(site, "private")
+def test_an_account_is_one_project(harness: OrchestrationHarness) -> None:
+    _, vpc = create_network(harness, "private")
     request = {"Resources": [vpc], "Tags": as_tags({"a": "b"})}
     for who in ("other", "admin"):
-        client = ec2_client(site, who)
+        client = ec2_client(harness, who)
         assert error_code(client.create_tags, **request) == "InvalidVpcID.NotFound"
         assert tags_of(client, vpc) == {}
-    reader = ec2_client(site, "demo:reader")
+    reader = ec2_client(harness, "demo:reader")
     assert error_code(reader.create_tags, **request, DryRun=True) == "UnauthorizedOperation"
     assert tags_of(reader, vpc) == {"Name": "private"}
 
 
-def test_filters_and_pages(site: OrchestrationHarness, ec2: Any) -> None:
-    _, vpc = create_network(site)
+def test_filters_and_pages(harness: OrchestrationHarness, ec2: Any) -> None:
+    _, vpc = create_network(harness)
     tags = {"a": "x*", "b": "xy", "c": "[x]", "d": "X", "e": "x\\"}
     ec2.create_tags(Resources=[vpc], Tags=as_tags(tags))
     expected = {"x*": "abe", "x\\*": "a", "?": "d", "[x]": "c", "x\\\\": "e", "*" * 99 + "z": ""}

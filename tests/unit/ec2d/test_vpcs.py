@@ -19,11 +19,11 @@ DEFAULT_ROUTE = {"DestinationCidrBlock": "0.0.0.0/0"}
 
 
 @pytest.fixture(autouse=True)
-def external_network(site: OrchestrationHarness) -> None:
+def external_network(harness: OrchestrationHarness) -> None:
     body = {"network": {"name": "outer", "router:external": True}}
-    network = site.admin("POST", "/networks", body, prefix=NEUTRON).body["network"]
+    network = harness.admin("POST", "/networks", body, prefix=NEUTRON).body["network"]
     subnet = {"network_id": network["id"], "cidr": "203.0.113.0/24", "ip_version": 4}
-    site.admin("POST", "/subnets", {"subnet": subnet}, prefix=NEUTRON)
+    harness.admin("POST", "/subnets", {"subnet": subnet}, prefix=NEUTRON)
 
 
 def where(name: str, value: str) -> list[dict[str, Any]]:
@@ -39,8 +39,8 @@ def new_vpc(ec2: Any) -> tuple[str, str, str]:
     return vpc, subnet, gateway
 
 
-def test_vpc_is_deleted_only_after_its_dependents(site: OrchestrationHarness, ec2: Any) -> None:
-    routers = site.call("GET", "/routers", prefix=NEUTRON).body
+def test_vpc_is_deleted_only_after_its_dependents(harness: OrchestrationHarness, ec2: Any) -> None:
+    routers = harness.call("GET", "/routers", prefix=NEUTRON).body
     vpc, subnet, gateway = new_vpc(ec2)
     in_vpc = where("vpc-id", vpc)
     for cidr, code in (("10.71.0.0/24", "Range"), ("10.70.1.128/25", "Conflict")):
@@ -57,7 +57,7 @@ def test_vpc_is_deleted_only_after_its_dependents(site: OrchestrationHarness, ec
     ec2.delete_subnet(SubnetId=subnet)
     ec2.delete_vpc(VpcId=vpc)
     assert error_code(ec2.describe_vpcs, VpcIds=[vpc]) == "InvalidVpcID.NotFound"
-    assert site.call("GET", "/routers", prefix=NEUTRON).body == routers
+    assert harness.call("GET", "/routers", prefix=NEUTRON).body == routers
 
 
 def test_private_subnets_and_conflicting_routes(ec2: Any) -> None:
@@ -122,10 +122,10 @@ def test_security_group_rules_round_trip(ec2: Any) -> None:
     ec2.delete_security_group(GroupId=group)
 
 
-def test_openstack_network_is_a_vpc(site: OrchestrationHarness, ec2: Any) -> None:
-    network = site.call("POST", "/networks", {"network": {"name": "lab"}}, prefix=NEUTRON).body
+def test_openstack_network_is_a_vpc(harness: OrchestrationHarness, ec2: Any) -> None:
+    network = harness.call("POST", "/networks", {"network": {"name": "lab"}}, prefix=NEUTRON).body
     fields = {"network_id": network["network"]["id"], "cidr": "10.72.0.0/24", "ip_version": 4}
-    site.call("POST", "/subnets", {"subnet": fields}, prefix=NEUTRON)
+    harness.call("POST", "/subnets", {"subnet": fields}, prefix=NEUTRON)
     (vpc,) = ec2.describe_vpcs(Filters=where("tag:Name", "lab"))["Vpcs"]
     assert vpc["CidrBlock"] == "10.72.0.0/24"
     gateway = ec2.create_internet_gateway()["InternetGateway"]["InternetGatewayId"]
@@ -153,9 +153,9 @@ def template(team: str) -> str:
     return json.dumps({"Resources": resources})
 
 
-async def remove_records(site: OrchestrationHarness) -> None:
+async def remove_records(harness: OrchestrationHarness) -> None:
     """Give the stack the state that the previous release stored."""
-    async with site.database.write() as db:
+    async with harness.database.write() as db:
         record = tables.record.c
         vpc = (await db.execute(sa.select(record.data).where(record.kind == "vpc"))).scalar_one()
         await db.execute(sa.update(stacks.RESOURCES).values(data={"router": vpc["router"]}))
@@ -164,40 +164,42 @@ async def remove_records(site: OrchestrationHarness) -> None:
 
 @pytest.mark.parametrize("is_from_previous_release", [False, True])
 def test_stack_resources_appear_in_the_api(
-    site: OrchestrationHarness, ec2: Any, *, is_from_previous_release: bool
+    harness: OrchestrationHarness, ec2: Any, *, is_from_previous_release: bool
 ) -> None:
-    site.aws("CreateStack", StackName="net", TemplateBody=template("web"))
-    site.finish()
+    harness.aws("CreateStack", StackName="net", TemplateBody=template("web"))
+    harness.finish()
     if is_from_previous_release:
-        site.run(remove_records(site))
-    site.aws("UpdateStack", StackName="net", TemplateBody=template("mail"))
-    site.finish()
+        harness.run(remove_records(harness))
+    harness.aws("UpdateStack", StackName="net", TemplateBody=template("mail"))
+    harness.finish()
     tagged = where("tag:team", "mail")
     (vpc,) = ec2.describe_vpcs(Filters=tagged)["Vpcs"]
-    assert vpc["VpcId"] == ids.VPC.ec2_id(site.resources("net")["VPC"]["physical_resource_id"])
+    assert vpc["VpcId"] == ids.VPC.ec2_id(harness.resources("net")["VPC"]["physical_resource_id"])
     assert vpc["CidrBlock"] == "10.73.0.0/16"
     (gateway,) = ec2.describe_internet_gateways(Filters=tagged)["InternetGateways"]
     assert gateway["Attachments"][0]["VpcId"] == vpc["VpcId"]
     (table,) = ec2.describe_route_tables(Filters=tagged)["RouteTables"]
     assert table["Routes"][1]["GatewayId"] == gateway["InternetGatewayId"]
     assert len(table["Associations"]) == 1
-    site.aws("DeleteStack", StackName="net")
-    site.finish()
-    assert site.aws("DescribeStacks")["Stacks"] == []
+    harness.aws("DeleteStack", StackName="net")
+    harness.finish()
+    assert harness.aws("DescribeStacks")["Stacks"] == []
     assert ec2.describe_tags(Filters=where("key", "team"))["Tags"] == []
 
 
-def test_stack_adds_a_nat_gateway_to_a_vpc_of_the_api(site: OrchestrationHarness, ec2: Any) -> None:
+def test_stack_adds_a_nat_gateway_to_a_vpc_of_the_api(
+    harness: OrchestrationHarness, ec2: Any
+) -> None:
     vpc, subnet, _ = new_vpc(ec2)
     nat = {"SubnetId": subnet, "AllocationId": {"Fn::GetAtt": ["Ip", "AllocationId"]}}
     resources = {
         "Ip": {"Type": "AWS::EC2::EIP"},
         "Nat": {"Type": "AWS::EC2::NatGateway", "Properties": nat},
     }
-    site.aws("CreateStack", StackName="nat", TemplateBody=json.dumps({"Resources": resources}))
-    site.finish()
+    harness.aws("CreateStack", StackName="nat", TemplateBody=json.dumps({"Resources": resources}))
+    harness.finish()
     (gateway,) = ec2.describe_nat_gateways(Filter=where("vpc-id", vpc))["NatGateways"]
     assert gateway["State"] == "available"
-    site.aws("DeleteStack", StackName="nat")
-    site.finish()
+    harness.aws("DeleteStack", StackName="nat")
+    harness.finish()
     assert ec2.describe_addresses()["Addresses"] == []

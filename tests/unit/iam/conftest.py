@@ -13,7 +13,7 @@ from tests.unit.authd.conftest import database_url
 
 
 @pytest.fixture(params=DEFAULT_BACKENDS)
-def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IamHarness]:
+def harness(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IamHarness]:
     running = IamHarness(tmp_path, database_url(request))
     yield running
     running.close()

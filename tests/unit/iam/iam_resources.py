@@ -12,13 +12,16 @@ def error_code(response: dict[str, Any]) -> str:
     return str(response.get("Error", {}).get("Code", ""))
 
 
-def create_manager(site: IamHarness, name: str) -> Key:
+def create_manager(harness: IamHarness, name: str) -> Key:
     """Create a project with a manager and return the manager's key."""
-    project, user = site.make("project", name=name)["id"], site.make("user", name=name)["id"]
-    roles = {role["name"]: role["id"] for role in site.admin("GET", "/v3/roles").body["roles"]}
-    site.admin("PUT", f"/v3/projects/{project}/users/{user}/roles/{roles['manager']}")
+    project, user = (
+        harness.create("project", name=name)["id"],
+        harness.create("user", name=name)["id"],
+    )
+    roles = {role["name"]: role["id"] for role in harness.admin("GET", "/v3/roles").body["roles"]}
+    harness.admin("PUT", f"/v3/projects/{project}/users/{user}/roles/{roles['manager']}")
     path = f"/v3/users/{user}/credentials/OS-EC2"
-    credential = site.admin("POST", path, {"tenant_id": project}).body["credential"]
+    credential = harness.admin("POST", path, {"tenant_id": project}).body["credential"]
     return Key(credential["access"], credential["secret"])
 
 
@@ -30,10 +33,10 @@ def key_of(response: dict[str, Any]) -> Key:
     )
 
 
-def create_role(site: IamHarness, trusted: str, key: Key | None = None, **more: Any) -> str:
+def create_role(harness: IamHarness, trusted: str, key: Key | None = None, **more: Any) -> str:
     """Create a role with read access and return its ARN."""
     trust = document_of(Principal={"AWS": trusted}, Action="sts:AssumeRole")
-    response = site.aws("CreateRole", key, RoleName="r", AssumeRolePolicyDocument=trust, **more)
+    response = harness.aws("CreateRole", key, RoleName="r", AssumeRolePolicyDocument=trust, **more)
     policy = document_of(Action="s3:GetObject")
-    site.aws("PutRolePolicy", key, RoleName="r", PolicyName="p", PolicyDocument=policy)
+    harness.aws("PutRolePolicy", key, RoleName="r", PolicyName="p", PolicyDocument=policy)
     return str(response["Role"]["Arn"])

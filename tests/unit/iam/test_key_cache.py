@@ -28,13 +28,13 @@ class TwoProcesses:
     """An API process that makes changes, and a second one that looks up keys."""
 
     def __init__(self, directory: Path, url: str) -> None:
-        self.site = site = IamHarness(directory, url)
-        self.other = site.run(
+        self.harness = harness = IamHarness(directory, url)
+        self.other = harness.run(
             open_service(
-                site.env,
+                harness.env,
                 open_database(directory, url),
-                site.keyring,
-                policy_file=site.policy_file,
+                harness.keyring,
+                policy_file=harness.policy_file,
                 federation_file=directory / "federation.yaml",
             )
         )
@@ -42,7 +42,7 @@ class TwoProcesses:
         self._count = 0
 
     def lookup(self, key: Key) -> Any:
-        return self.site.run(self._lookup(key.access, key.token or ""))
+        return self.harness.run(self._lookup(key.access, key.token or ""))
 
     def name(self) -> str:
         self._count += 1
@@ -50,16 +50,17 @@ class TwoProcesses:
 
     def member(self) -> tuple[Key, dict[str, str]]:
         """Return the cached key of a new project member, and the IDs that it depends on."""
-        site = self.site
+        harness = self.harness
         ids = {
-            kind: site.make(kind, name=self.name())["id"] for kind in ("user", "project", "role")
+            kind: harness.create(kind, name=self.name())["id"]
+            for kind in ("user", "project", "role")
         }
-        assert site.admin("PUT", GRANT.format(**ids)).status == 204
+        assert harness.admin("PUT", GRANT.format(**ids)).status == 204
         path = f"/v3/users/{ids['user']}/credentials/OS-EC2"
-        created = site.admin("POST", path, {"tenant_id": ids["project"]}).body["credential"]
+        created = harness.admin("POST", path, {"tenant_id": ids["project"]}).body["credential"]
         key = Key(created["access"], created["secret"])
         assert self.lookup(key) is self.lookup(key) is not None
-        assert "Error" not in site.aws("GetCallerIdentity", key)
+        assert "Error" not in harness.aws("GetCallerIdentity", key)
         return key, {**ids, "access": key.access}
 
 
@@ -72,8 +73,8 @@ def pair(
 ) -> Iterator[TwoProcesses]:
     processes = TwoProcesses(tmp_path_factory.mktemp("keys"), database_url(request))
     yield processes
-    processes.site.run(processes.other.database.close())
-    processes.site.close()
+    processes.harness.run(processes.other.database.close())
+    processes.harness.close()
 
 
 @pytest.mark.parametrize(
@@ -92,9 +93,9 @@ def test_removed_access_applies_at_once(
     pair: TwoProcesses, method: str, path: str, body: Any
 ) -> None:
     key, ids = pair.member()
-    assert pair.site.admin(method, path.format(**ids), body).status < 300
+    assert pair.harness.admin(method, path.format(**ids), body).status < 300
     assert pair.lookup(key) is None
-    assert pair.site.aws("GetCallerIdentity", key)["Error"]["Code"] == "InvalidClientTokenId"
+    assert pair.harness.aws("GetCallerIdentity", key)["Error"]["Code"] == "InvalidClientTokenId"
 
 
 @pytest.mark.parametrize(
@@ -108,10 +109,10 @@ def test_removed_access_applies_at_once(
 )
 def test_new_role_applies_at_once(pair: TwoProcesses, paths: list[str]) -> None:
     key, ids = pair.member()
-    role, group = (pair.site.make(kind, name=pair.name()) for kind in ("role", "group"))
+    role, group = (pair.harness.create(kind, name=pair.name()) for kind in ("role", "group"))
     for path in paths:
         assert role["name"] not in pair.lookup(key).identity.roles
-        reply = pair.site.admin("PUT", path.format(**ids, new=role["id"], group=group["id"]))
+        reply = pair.harness.admin("PUT", path.format(**ids, new=role["id"], group=group["id"]))
         assert reply.status < 300
     assert role["name"] in pair.lookup(key).identity.roles
 
@@ -120,34 +121,35 @@ def test_new_role_applies_at_once(pair: TwoProcesses, paths: list[str]) -> None:
 def test_rename_applies_at_once(pair: TwoProcesses, kind: str) -> None:
     (key, ids), name = pair.member(), pair.name()
     assert (
-        pair.site.admin("PATCH", f"/v3/{kind}s/{ids[kind]}", {kind: {"name": name}}).status == 200
+        pair.harness.admin("PATCH", f"/v3/{kind}s/{ids[kind]}", {kind: {"name": name}}).status
+        == 200
     )
     assert getattr(pair.lookup(key).identity, f"{kind}_name") == name
 
 
 def test_iam_changes_apply_at_once(pair: TwoProcesses) -> None:
-    site, name = pair.site, pair.name()
-    key = site.user(name, Action="s3:GetObject")
+    harness, name = pair.harness, pair.name()
+    key = harness.user(name, Action="s3:GetObject")
     assert "s3:GetObject" in pair.lookup(key).policies[0][0]
-    assert site.run(cached_key_lookup(pair.other, iam=False)(key.access, "")) is None
-    site.allow(name, Action="s3:PutObject")
+    assert harness.run(cached_key_lookup(pair.other, iam=False)(key.access, "")) is None
+    harness.allow(name, Action="s3:PutObject")
     assert "s3:PutObject" in pair.lookup(key).policies[0][0]
     for status in ("Inactive", "Active"):
-        site.aws("UpdateAccessKey", UserName=name, AccessKeyId=key.access, Status=status)
+        harness.aws("UpdateAccessKey", UserName=name, AccessKeyId=key.access, Status=status)
         assert (pair.lookup(key) is None) == (status == "Inactive")
 
 
 def test_role_session_ends_with_the_key_that_assumed_the_role(pair: TwoProcesses) -> None:
-    site, name = pair.site, pair.name()
-    key = site.user(name, Action="sts:AssumeRole")
-    principal = {"AWS": site.aws("GetCallerIdentity", key)["Arn"]}
+    harness, name = pair.harness, pair.name()
+    key = harness.user(name, Action="sts:AssumeRole")
+    principal = {"AWS": harness.aws("GetCallerIdentity", key)["Arn"]}
     trust = document_of(Action="sts:AssumeRole", Principal=principal)
-    arn = site.aws("CreateRole", RoleName=name, AssumeRolePolicyDocument=trust)["Role"]["Arn"]
-    issued = site.aws("AssumeRole", key, RoleArn=arn, RoleSessionName="work")["Credentials"]
+    arn = harness.aws("CreateRole", RoleName=name, AssumeRolePolicyDocument=trust)["Role"]["Arn"]
+    issued = harness.aws("AssumeRole", key, RoleArn=arn, RoleSessionName="work")["Credentials"]
     session = Key(issued["AccessKeyId"], issued["SecretAccessKey"], issued["SessionToken"])
     assert pair.lookup(session) is not None
     assert pair.lookup(session._replace(token=None)) is None
-    site.aws("DeleteAccessKey", UserName=name, AccessKeyId=key.access)
+    harness.aws("DeleteAccessKey", UserName=name, AccessKeyId=key.access)
     assert pair.lookup(session) is None
 
 
@@ -171,20 +173,20 @@ def test_key_is_looked_up_again(pair: TwoProcesses, cause: str) -> None:
         return keys.pop(0)
 
     cache = KeyCache(lambda: now_us, revoked, lookup)
-    assert pair.site.run(cache.get("KEY", "")) is not None
+    assert pair.harness.run(cache.get("KEY", "")) is not None
     now_us = 200 if cause == "expiry" else 101
-    assert pair.site.run(cache.get("KEY", "")) is None
+    assert pair.harness.run(cache.get("KEY", "")) is None
 
 
 @pytest.mark.parametrize("removed", ["role", "inference", "group"])
 def test_role_from_a_domain_is_lost_at_once(pair: TwoProcesses, removed: str) -> None:
     """The key carries only a global role, and belongs to neither the domain nor its roles."""
     key, ids = pair.member()
-    site = pair.site
-    ids["domain"] = site.make("domain", name=pair.name())["id"]
-    ids["group"] = site.make("group", name=pair.name(), domain_id=ids["domain"])["id"]
+    harness = pair.harness
+    ids["domain"] = harness.create("domain", name=pair.name())["id"]
+    ids["group"] = harness.create("group", name=pair.name(), domain_id=ids["domain"])["id"]
     for name in ("first", "second"):
-        ids[name] = site.make("role", name=pair.name(), domain_id="default")["id"]
+        ids[name] = harness.create("role", name=pair.name(), domain_id="default")["id"]
     by_role = [
         "/v3/roles/{first}/implies/{second}",
         "/v3/roles/{second}/implies/{role}",
@@ -195,13 +197,13 @@ def test_role_from_a_domain_is_lost_at_once(pair: TwoProcesses, removed: str) ->
         "/v3/projects/{project}/groups/{group}/roles/{role}",
     ]
     for path in by_group if removed == "group" else by_role:
-        assert site.admin("PUT", path.format(**ids)).status < 300
-    assert site.admin("DELETE", GRANT.format(**ids)).status == 204
+        assert harness.admin("PUT", path.format(**ids)).status < 300
+    assert harness.admin("DELETE", GRANT.format(**ids)).status == 204
     disabled = {"domain": {"enabled": False}}
-    assert site.admin("PATCH", f"/v3/domains/{ids['domain']}", disabled).status == 200
+    assert harness.admin("PATCH", f"/v3/domains/{ids['domain']}", disabled).status == 200
     assert pair.lookup(key) is pair.lookup(key) is not None
     paths = {"role": "/v3/roles/{first}", "inference": by_role[0], "group": "/v3/domains/{domain}"}
-    assert site.admin("DELETE", paths[removed].format(**ids)).status == 204
+    assert harness.admin("DELETE", paths[removed].format(**ids)).status == 204
     assert pair.lookup(key) is None
 
 

@@ -12,7 +12,7 @@ from tests.support.image_harness import ImageHarness
 
 
 @pytest.fixture(params=DEFAULT_BACKENDS)
-def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ImageHarness]:
+def harness(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ImageHarness]:
     """An image service with empty tables, run on SQLite and on PostgreSQL."""
     url = ""
     if request.param == "postgresql":

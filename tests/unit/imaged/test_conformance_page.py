@@ -15,15 +15,15 @@ RULE_LABELS = {PUBLIC: "none (public)", OWN: "any valid token"}
 
 def test_page_lists_exactly_the_served_operations(tmp_path: Path) -> None:
     """The page is compared with the routing table."""
-    site = ImageHarness(tmp_path)
+    harness = ImageHarness(tmp_path)
     page = PAGE.read_text()
     listed = [(row["method"], row["path"], row["rule"]) for row in ROW.finditer(page)]
     served = [
         (route.method, route.path, RULE_LABELS.get(route.rule, f"`{route.rule}`"))
-        for route in site.app.table.routes
+        for route in harness.app.table.routes
     ]
-    rule_names = site.library.policy.names
-    site.close()
+    rule_names = harness.library.policy.names
+    harness.close()
     assert sorted(listed) == sorted(served)
     assert f"{len(served)} operations" in page
     assert {rule.strip("`") for _, _, rule in listed} - {*RULE_LABELS.values()} <= rule_names

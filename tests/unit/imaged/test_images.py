@@ -11,15 +11,15 @@ from tests.support.image_harness import OCTETS, PROJECTS, ImageHarness
 UNKNOWN_ID = "00000000-0000-4000-8000-000000000000"
 
 
-def list_image_ids(site: ImageHarness, query: str = "", who: str = "member") -> list[str]:
-    reply = site.call("GET", f"/v2/images{query}", who=who)
+def list_image_ids(harness: ImageHarness, query: str = "", who: str = "member") -> list[str]:
+    reply = harness.call("GET", f"/v2/images{query}", who=who)
     assert reply.status == 200, reply
     return [image["id"] for image in reply.body["images"]]
 
 
-def test_new_image_is_queued_and_matches_the_schema(site: ImageHarness) -> None:
+def test_new_image_is_queued_and_matches_the_schema(harness: ImageHarness) -> None:
     """The response has the schema's attributes, and names the import methods and store."""
-    reply = site.call(
+    reply = harness.call(
         "POST", "/v2/images", {"name": "one", "os_distro": "debian", "tags": ["a", "a"]}
     )
     assert reply.status == 201
@@ -35,23 +35,23 @@ def test_new_image_is_queued_and_matches_the_schema(site: ImageHarness) -> None:
     assert (
         reply.headers["openstack-image-import-methods"] == "glance-direct,web-download,copy-image"
     )
-    schema = site.call("GET", "/v2/schemas/image").body["properties"]
+    schema = harness.call("GET", "/v2/schemas/image").body["properties"]
     assert {name for name in schema if name not in body} == {"locations", "direct_url", "stores"}
 
 
-def test_image_id_must_be_unique(site: ImageHarness) -> None:
+def test_image_id_must_be_unique(harness: ImageHarness) -> None:
     """A second image with the same ID is a conflict."""
     image_id = str(uuid.uuid4())
-    assert site.image(id=image_id)["id"] == image_id
-    assert site.call("POST", "/v2/images", {"id": image_id}).status == 409
+    assert harness.image(id=image_id)["id"] == image_id
+    assert harness.call("POST", "/v2/images", {"id": image_id}).status == 409
 
 
-def test_image_id_cannot_have_the_ec2_id_of_another_projects_image(site: ImageHarness) -> None:
+def test_image_id_cannot_have_the_ec2_id_of_another_projects_image(harness: ImageHarness) -> None:
     """An EC2 ID has only the first 17 digits of the UUID."""
     start = "12345678-1234-4234-8234-12345678901"
-    assert site.call("POST", "/v2/images", {"id": f"{start}1"}, who="member@other").status == 201
-    assert site.call("POST", "/v2/images", {"id": f"{start}2"}).status == 409
-    assert site.call("POST", "/v2/images", {"id": f"{start}2"}, who="member@other").status == 201
+    assert harness.call("POST", "/v2/images", {"id": f"{start}1"}, who="member@other").status == 201
+    assert harness.call("POST", "/v2/images", {"id": f"{start}2"}).status == 409
+    assert harness.call("POST", "/v2/images", {"id": f"{start}2"}, who="member@other").status == 201
 
 
 @pytest.mark.parametrize(
@@ -78,59 +78,59 @@ def test_image_id_cannot_have_the_ec2_id_of_another_projects_image(site: ImageHa
     ],
 )
 def test_invalid_image_attributes_are_rejected(
-    site: ImageHarness, body: object, status: int
+    harness: ImageHarness, body: object, status: int
 ) -> None:
     """Invalid values get 400, and attributes that clients may not set get 403."""
-    assert site.call("POST", "/v2/images", body).status == status
+    assert harness.call("POST", "/v2/images", body).status == status
 
 
-def test_only_admins_create_public_or_foreign_images(site: ImageHarness) -> None:
+def test_only_admins_create_public_or_foreign_images(harness: ImageHarness) -> None:
     """`publicize_image` and ownership have their own rules, and readers cannot create."""
-    assert site.call("POST", "/v2/images", {"visibility": "public"}).status == 403
-    assert site.call("POST", "/v2/images", {"owner": PROJECTS["other"]}).status == 403
-    assert site.call("POST", "/v2/images", {"name": "x"}, who="reader").status == 403
-    assert site.image(who="admin", visibility="public")["visibility"] == "public"
-    assert site.call("POST", "/v2/images", {}, who=None).status == 401
+    assert harness.call("POST", "/v2/images", {"visibility": "public"}).status == 403
+    assert harness.call("POST", "/v2/images", {"owner": PROJECTS["other"]}).status == 403
+    assert harness.call("POST", "/v2/images", {"name": "x"}, who="reader").status == 403
+    assert harness.image(who="admin", visibility="public")["visibility"] == "public"
+    assert harness.call("POST", "/v2/images", {}, who=None).status == 401
 
 
-def test_visibility_controls_access_to_an_image(site: ImageHarness) -> None:
+def test_visibility_controls_access_to_an_image(harness: ImageHarness) -> None:
     """Public images are listed for all, and community images only on request.
 
     Private images are visible only to their project.
     """
-    public = site.image(who="admin", visibility="public")["id"]
-    community = site.image(visibility="community")["id"]
-    private = site.image(visibility="private")["id"]
+    public = harness.image(who="admin", visibility="public")["id"]
+    community = harness.image(visibility="community")["id"]
+    private = harness.image(visibility="private")["id"]
     other = "member@other"
-    assert list_image_ids(site, who=other) == [public]
-    assert set(list_image_ids(site)) == {private, community, public}
-    assert list_image_ids(site, "?visibility=community", who=other) == [community]
-    assert set(list_image_ids(site, "?visibility=all", who=other)) == {public, community}
-    assert site.call("GET", f"/v2/images/{community}", who=other).status == 200
-    assert site.call("GET", f"/v2/images/{private}", who=other).status == 404
+    assert list_image_ids(harness, who=other) == [public]
+    assert set(list_image_ids(harness)) == {private, community, public}
+    assert list_image_ids(harness, "?visibility=community", who=other) == [community]
+    assert set(list_image_ids(harness, "?visibility=all", who=other)) == {public, community}
+    assert harness.call("GET", f"/v2/images/{community}", who=other).status == 200
+    assert harness.call("GET", f"/v2/images/{private}", who=other).status == 404
     assert (
-        site.call(
+        harness.call(
             "PATCH", f"/v2/images/{private}", [], headers={"content-type": "x"}, who=other
         ).status
         == 415
     )
     assert (
-        site.patch(private, {"op": "replace", "path": "/name", "value": "x"}, who=other).status
+        harness.patch(private, {"op": "replace", "path": "/name", "value": "x"}, who=other).status
         == 404
     )
-    assert site.patch(public, {"op": "replace", "path": "/name", "value": "x"}).status == 403
-    assert site.call("DELETE", f"/v2/images/{public}").status == 403
-    assert site.call("DELETE", f"/v2/images/{private}", who=other).status == 404
-    assert private in list_image_ids(site, who="admin")
+    assert harness.patch(public, {"op": "replace", "path": "/name", "value": "x"}).status == 403
+    assert harness.call("DELETE", f"/v2/images/{public}").status == 403
+    assert harness.call("DELETE", f"/v2/images/{private}", who=other).status == 404
+    assert private in list_image_ids(harness, who="admin")
 
 
-def test_both_patch_media_types_update_an_image(site: ImageHarness) -> None:
+def test_both_patch_media_types_update_an_image(harness: ImageHarness) -> None:
     """The test covers replace, add, remove and pointer escapes.
 
     Operations apply in order and atomically.
     """
-    image = site.image(name="a", old="1")["id"]
-    patched = site.patch(
+    image = harness.image(name="a", old="1")["id"]
+    patched = harness.patch(
         image,
         {"op": "replace", "path": "/name", "value": "b"},
         {"op": "add", "path": "/with~1slash", "value": "2"},
@@ -142,22 +142,22 @@ def test_both_patch_media_types_update_an_image(site: ImageHarness) -> None:
     assert patched.body["with/slash"] == "2"
     assert patched.body["tags"] == ["t", "u"]
     assert "old" not in patched.body
-    failed = site.patch(
+    failed = harness.patch(
         image,
         {"op": "replace", "path": "/name", "value": "c"},
         {"op": "remove", "path": "/absent"},
     )
     assert failed.status == 409
-    assert site.show(image)["name"] == "b"
+    assert harness.show(image)["name"] == "b"
     old = {"content-type": "application/openstack-images-v2.0-json-patch"}
     path = f"/v2/images/{image}"
     assert (
-        site.call("PATCH", path, [{"replace": "/name", "value": "d"}], headers=old).body["name"]
+        harness.call("PATCH", path, [{"replace": "/name", "value": "d"}], headers=old).body["name"]
         == "d"
     )
-    assert site.call("PATCH", path, [{"add": "/name", "value": "e"}], headers=old).status == 409
-    assert site.call("PATCH", path, [{"add": "/p", "value": "1"}], headers=old).status == 200
-    assert site.call("PATCH", path, [{"add": "/p", "value": "1"}], headers=old).status == 409
+    assert harness.call("PATCH", path, [{"add": "/name", "value": "e"}], headers=old).status == 409
+    assert harness.call("PATCH", path, [{"add": "/p", "value": "1"}], headers=old).status == 200
+    assert harness.call("PATCH", path, [{"add": "/p", "value": "1"}], headers=old).status == 409
 
 
 @pytest.mark.parametrize(
@@ -182,16 +182,16 @@ def test_both_patch_media_types_update_an_image(site: ImageHarness) -> None:
         ("x", 400),
     ],
 )
-def test_invalid_patch_is_rejected(site: ImageHarness, change: object, status: int) -> None:
+def test_invalid_patch_is_rejected(harness: ImageHarness, change: object, status: int) -> None:
     """Invalid operations, pointers and values get 400, and forbidden attributes get 403."""
-    image = site.image()["id"]
-    assert site.patch(image, change).status == status  # type: ignore[arg-type]
+    image = harness.image()["id"]
+    assert harness.patch(image, change).status == status  # type: ignore[arg-type]
 
 
-def test_lists_are_filtered_sorted_and_paged(site: ImageHarness) -> None:
+def test_lists_are_filtered_sorted_and_paged(harness: ImageHarness) -> None:
     """The test covers every filter type, both sort syntaxes and the pagination links."""
     for number in range(5):
-        site.image(
+        harness.image(
             b"x" * (number + 1),
             name=f"n{number}",
             min_ram=number,
@@ -200,7 +200,7 @@ def test_lists_are_filtered_sorted_and_paged(site: ImageHarness) -> None:
         )
 
     def names(query: str) -> list[str]:
-        return [image["name"] for image in site.call("GET", f"/v2/images{query}").body["images"]]
+        return [image["name"] for image in harness.call("GET", f"/v2/images{query}").body["images"]]
 
     assert names("?sort=name:asc") == [f"n{number}" for number in range(5)]
     assert names("?sort_key=size&sort_dir=desc") == [f"n{number}" for number in reversed(range(5))]
@@ -217,7 +217,7 @@ def test_lists_are_filtered_sorted_and_paged(site: ImageHarness) -> None:
     assert names("?protected=true") == []
     path, listed = "/v2/images?limit=2&sort=name:asc", []
     while path:
-        page = site.call("GET", path).body
+        page = harness.call("GET", path).body
         listed += [image["name"] for image in page["images"]]
         path = page.get("next", "")
     assert listed == [f"n{number}" for number in range(5)]
@@ -244,151 +244,154 @@ def test_lists_are_filtered_sorted_and_paged(site: ImageHarness) -> None:
         "changes-since=2001-01-01",
     ],
 )
-def test_invalid_list_parameters_are_rejected(site: ImageHarness, query: str) -> None:
+def test_invalid_list_parameters_are_rejected(harness: ImageHarness, query: str) -> None:
     """Each invalid parameter gets 400."""
-    assert site.call("GET", f"/v2/images?{query}").status == 400
+    assert harness.call("GET", f"/v2/images?{query}").status == 400
 
 
-def test_hidden_images_are_listed_on_request_only(site: ImageHarness) -> None:
+def test_hidden_images_are_listed_on_request_only(harness: ImageHarness) -> None:
     """`os_hidden` removes an image from lists, but it can still be fetched by ID."""
-    image = site.image(os_hidden=True)["id"]
-    assert list_image_ids(site) == []
-    assert list_image_ids(site, "?os_hidden=true") == [image]
-    assert site.show(image)["os_hidden"] is True
+    image = harness.image(os_hidden=True)["id"]
+    assert list_image_ids(harness) == []
+    assert list_image_ids(harness, "?os_hidden=true") == [image]
+    assert harness.show(image)["os_hidden"] is True
 
 
-def test_protected_image_cannot_be_deleted(site: ImageHarness) -> None:
+def test_protected_image_cannot_be_deleted(harness: ImageHarness) -> None:
     """Deletion succeeds once the protection is removed."""
-    image = site.image(b"x", protected=True)["id"]
-    assert site.call("DELETE", f"/v2/images/{image}").status == 403
-    assert site.patch(image, {"op": "replace", "path": "/protected", "value": False}).status == 200
-    assert site.call("DELETE", f"/v2/images/{image}").status == 204
-    assert site.call("GET", f"/v2/images/{image}").status == 404
-    assert site.call("DELETE", f"/v2/images/{image}").status == 404
-
-
-def test_sharing_requires_the_member_to_accept(site: ImageHarness) -> None:
-    """The image appears in the member's lists only after the member has accepted."""
-    image = site.image(b"x")["id"]
-    path, other = f"/v2/images/{image}/members", PROJECTS["other"]
-    assert site.call("GET", f"/v2/images/{image}", who="member@other").status == 404
-    assert site.call("POST", path, {"member": other}).body["status"] == "pending"
-    assert site.call("POST", path, {"member": other}).status == 409
-    assert list_image_ids(site, who="member@other") == []
-    assert list_image_ids(site, "?visibility=shared&member_status=pending", who="member@other") == [
-        image
-    ]
-    assert site.call("GET", f"/v2/images/{image}", who="member@other").status == 200
-    assert site.call("PUT", f"{path}/{other}", {"status": "accepted"}).status == 403
+    image = harness.image(b"x", protected=True)["id"]
+    assert harness.call("DELETE", f"/v2/images/{image}").status == 403
     assert (
-        site.call("PUT", f"{path}/{other}", {"status": "maybe"}, who="member@other").status == 400
+        harness.patch(image, {"op": "replace", "path": "/protected", "value": False}).status == 200
+    )
+    assert harness.call("DELETE", f"/v2/images/{image}").status == 204
+    assert harness.call("GET", f"/v2/images/{image}").status == 404
+    assert harness.call("DELETE", f"/v2/images/{image}").status == 404
+
+
+def test_sharing_requires_the_member_to_accept(harness: ImageHarness) -> None:
+    """The image appears in the member's lists only after the member has accepted."""
+    image = harness.image(b"x")["id"]
+    path, other = f"/v2/images/{image}/members", PROJECTS["other"]
+    assert harness.call("GET", f"/v2/images/{image}", who="member@other").status == 404
+    assert harness.call("POST", path, {"member": other}).body["status"] == "pending"
+    assert harness.call("POST", path, {"member": other}).status == 409
+    assert list_image_ids(harness, who="member@other") == []
+    assert list_image_ids(
+        harness, "?visibility=shared&member_status=pending", who="member@other"
+    ) == [image]
+    assert harness.call("GET", f"/v2/images/{image}", who="member@other").status == 200
+    assert harness.call("PUT", f"{path}/{other}", {"status": "accepted"}).status == 403
+    assert (
+        harness.call("PUT", f"{path}/{other}", {"status": "maybe"}, who="member@other").status
+        == 400
     )
     assert (
-        site.call("PUT", f"{path}/{other}", {"status": "accepted"}, who="member@other").status
+        harness.call("PUT", f"{path}/{other}", {"status": "accepted"}, who="member@other").status
         == 200
     )
-    assert list_image_ids(site, who="member@other") == [image]
-    assert site.call("GET", f"/v2/images/{image}/file", who="member@other").raw == b"x"
-    assert [row["member_id"] for row in site.call("GET", path).body["members"]] == [other]
-    third = site.call("POST", path, {"member": PROJECTS["service"]})
+    assert list_image_ids(harness, who="member@other") == [image]
+    assert harness.call("GET", f"/v2/images/{image}/file", who="member@other").raw == b"x"
+    assert [row["member_id"] for row in harness.call("GET", path).body["members"]] == [other]
+    third = harness.call("POST", path, {"member": PROJECTS["service"]})
     assert third.status == 200
-    visible_members = site.call("GET", path, who="member@other").body["members"]
+    visible_members = harness.call("GET", path, who="member@other").body["members"]
     assert [row["member_id"] for row in visible_members] == [other]
-    assert site.call("GET", f"{path}/{PROJECTS['service']}", who="member@other").status == 404
-    all_members = site.call("GET", path, who="admin@other").body["members"]
+    assert harness.call("GET", f"{path}/{PROJECTS['service']}", who="member@other").status == 404
+    all_members = harness.call("GET", path, who="admin@other").body["members"]
     assert [row["member_id"] for row in all_members] == [other, PROJECTS["service"]]
-    assert site.call("GET", f"{path}/{PROJECTS['service']}", who="admin@other").status == 200
-    spoof = site.call(
+    assert harness.call("GET", f"{path}/{PROJECTS['service']}", who="admin@other").status == 200
+    spoof = harness.call(
         "PUT", f"{path}/{PROJECTS['service']}", {"status": "accepted"}, who="member@other"
     )
     assert spoof.status == 404
-    assert site.call("DELETE", f"{path}/{other}", who="member@other").status == 403
-    assert site.call("DELETE", f"{path}/{other}").status == 204
-    assert site.call("GET", f"/v2/images/{image}", who="member@other").status == 404
-    private = site.image(visibility="private")["id"]
-    assert site.call("GET", f"/v2/images/{private}/members").status == 403
-    assert site.call("POST", f"/v2/images/{private}/members", {"member": other}).status == 403
+    assert harness.call("DELETE", f"{path}/{other}", who="member@other").status == 403
+    assert harness.call("DELETE", f"{path}/{other}").status == 204
+    assert harness.call("GET", f"/v2/images/{image}", who="member@other").status == 404
+    private = harness.image(visibility="private")["id"]
+    assert harness.call("GET", f"/v2/images/{private}/members").status == 403
+    assert harness.call("POST", f"/v2/images/{private}/members", {"member": other}).status == 403
 
 
-def test_tags_are_added_and_removed_individually(site: ImageHarness) -> None:
+def test_tags_are_added_and_removed_individually(harness: ImageHarness) -> None:
     """A repeated PUT succeeds, and deleting a missing tag returns 404."""
-    image = site.image()["id"]
+    image = harness.image()["id"]
     path = f"/v2/images/{image}/tags"
-    assert site.call("PUT", f"{path}/a%20b").status == 204
-    assert site.call("PUT", f"{path}/a%20b").status == 204
-    assert site.show(image)["tags"] == ["a b"]
-    assert site.call("PUT", f"{path}/a").status == 204
-    assert site.show(image)["tags"] == ["a", "a b"]
-    assert site.call("DELETE", f"{path}/a%20b").status == 204
-    assert site.call("DELETE", f"{path}/a%20b").status == 404
-    assert site.call("PUT", f"/v2/images/{UNKNOWN_ID}/tags/x").status == 404
-    assert site.call("PUT", f"{path}/{'x' * 256}").status == 400
+    assert harness.call("PUT", f"{path}/a%20b").status == 204
+    assert harness.call("PUT", f"{path}/a%20b").status == 204
+    assert harness.show(image)["tags"] == ["a b"]
+    assert harness.call("PUT", f"{path}/a").status == 204
+    assert harness.show(image)["tags"] == ["a", "a b"]
+    assert harness.call("DELETE", f"{path}/a%20b").status == 204
+    assert harness.call("DELETE", f"{path}/a%20b").status == 404
+    assert harness.call("PUT", f"/v2/images/{UNKNOWN_ID}/tags/x").status == 404
+    assert harness.call("PUT", f"{path}/{'x' * 256}").status == 400
 
 
-def test_image_can_be_deactivated_and_reactivated(site: ImageHarness) -> None:
+def test_image_can_be_deactivated_and_reactivated(harness: ImageHarness) -> None:
     """Only administrators can download a deactivated image."""
-    image = site.image(b"bytes")["id"]
+    image = harness.image(b"bytes")["id"]
     file, actions_path = f"/v2/images/{image}/file", f"/v2/images/{image}/actions"
-    assert site.call("POST", f"{actions_path}/deactivate").status == 204
-    assert site.show(image)["status"] == "deactivated"
-    assert site.call("GET", file).status == 403
-    assert site.call("GET", file, who="admin").raw == b"bytes"
-    assert site.call("POST", f"{actions_path}/reactivate").status == 204
-    assert site.call("POST", f"{actions_path}/reactivate").status == 204
-    assert site.call("GET", file).raw == b"bytes"
-    queued = site.image()["id"]
-    assert site.call("POST", f"/v2/images/{queued}/actions/deactivate").status == 400
+    assert harness.call("POST", f"{actions_path}/deactivate").status == 204
+    assert harness.show(image)["status"] == "deactivated"
+    assert harness.call("GET", file).status == 403
+    assert harness.call("GET", file, who="admin").raw == b"bytes"
+    assert harness.call("POST", f"{actions_path}/reactivate").status == 204
+    assert harness.call("POST", f"{actions_path}/reactivate").status == 204
+    assert harness.call("GET", file).raw == b"bytes"
+    queued = harness.image()["id"]
+    assert harness.call("POST", f"/v2/images/{queued}/actions/deactivate").status == 400
 
 
-def test_discovery_endpoints(site: ImageHarness) -> None:
+def test_discovery_endpoints(harness: ImageHarness) -> None:
     """Version discovery needs no token, and unimplemented endpoints return 404."""
-    reply = site.call("GET", "/", who=None)
+    reply = harness.call("GET", "/", who=None)
     assert reply.status == 300
-    assert site.call("GET", "/versions", who=None).status == 200
+    assert harness.call("GET", "/versions", who=None).status == 200
     current = [row["id"] for row in reply.body["versions"] if row["status"] == "CURRENT"]
     assert current == ["v2.17"]
-    assert site.call("GET", "/v2/info/stores").body["stores"][0]["id"] == "ringstack"
-    assert site.call("GET", "/v2/info/stores/detail").status == 403
-    assert site.call("GET", "/v2/info/stores/detail", who="admin").status == 200
-    assert site.call("GET", "/v2/cache", who="admin").status == 404
-    usage = site.call("GET", "/v2/info/usage").body["usage"]
+    assert harness.call("GET", "/v2/info/stores").body["stores"][0]["id"] == "ringstack"
+    assert harness.call("GET", "/v2/info/stores/detail").status == 403
+    assert harness.call("GET", "/v2/info/stores/detail", who="admin").status == 200
+    assert harness.call("GET", "/v2/cache", who="admin").status == 404
+    usage = harness.call("GET", "/v2/info/usage").body["usage"]
     assert usage["image_count_total"] == {"usage": 0, "limit": -1}
 
 
-def test_error_format_follows_the_accept_header(site: ImageHarness) -> None:
+def test_error_format_follows_the_accept_header(harness: ImageHarness) -> None:
     """Clients that accept JSON get JSON, and others get HTML with an escaped message."""
     path = "/v2/images/%3Cscript%3E"
-    error_body = site.call("GET", path).body
+    error_body = harness.call("GET", path).body
     assert error_body == {
         "message": "No image found with ID <script>",
         "code": "404 Not Found",
         "title": "Not Found",
     }
-    page = site.call("GET", path, headers={"accept": "*/*"})
+    page = harness.call("GET", path, headers={"accept": "*/*"})
     assert page.headers["content-type"].startswith("text/html")
     assert b"<h1>404 Not Found</h1>" in page.raw
     assert b"&lt;script&gt;" in page.raw
 
 
-def test_cross_origin_upload_from_a_browser(site: ImageHarness) -> None:
+def test_cross_origin_upload_from_a_browser(harness: ImageHarness) -> None:
     """The browser sends a preflight without a token, then uploads with the user's token."""
-    image = site.image()["id"]
+    image = harness.image()["id"]
     origin = {"Origin": "https://dashboard.test"}
     preflight_headers = {**origin, "Access-Control-Request-Method": "PUT"}
     preflight_headers["Access-Control-Request-Headers"] = "x-auth-token,content-type"
     path = f"/v2/images/{image}/file"
-    allowed = site.call("OPTIONS", path, who=None, headers=preflight_headers)
+    allowed = harness.call("OPTIONS", path, who=None, headers=preflight_headers)
     assert allowed.status == 204
     assert allowed.headers["access-control-allow-headers"] == "x-auth-token,content-type"
-    sent = site.call("PUT", path, raw=b"x", headers={**origin, **OCTETS})
+    sent = harness.call("PUT", path, raw=b"x", headers={**origin, **OCTETS})
     assert (sent.status, sent.headers["access-control-allow-origin"]) == (204, "*")
 
 
-def test_owner_cannot_make_a_public_image_the_default_of_all_stacks(site: ImageHarness) -> None:
-    public = site.image(who="admin", visibility="public", owner=PROJECTS["demo"])["id"]
+def test_owner_cannot_make_a_public_image_the_default_of_all_stacks(harness: ImageHarness) -> None:
+    public = harness.image(who="admin", visibility="public", owner=PROJECTS["demo"])["id"]
     rename = {"op": "replace", "path": "/name", "value": "guest"}
     for change in rename, {"op": "add", "path": "/ssm_parameter", "value": "/aws/service/"}:
-        assert site.patch(public, change).status == 403
-        assert site.patch(site.image()["id"], change).status == 200
-        assert site.patch(public, change, who="admin").status == 200
-    assert site.patch(public, rename | {"value": "other"}).status == 200
+        assert harness.patch(public, change).status == 403
+        assert harness.patch(harness.image()["id"], change).status == 200
+        assert harness.patch(public, change, who="admin").status == 200
+    assert harness.patch(public, rename | {"value": "other"}).status == 200

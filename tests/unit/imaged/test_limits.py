@@ -10,7 +10,7 @@ from imaged import limits, quota
 from tests.support.image_harness import PROJECTS, ImageHarness
 
 
-def test_project_limits_override_the_defaults(site: ImageHarness) -> None:
+def test_project_limits_override_the_defaults(harness: ImageHarness) -> None:
     """Limits of other services are ignored.
 
     The limits are read in the transaction that consumes the quota.
@@ -18,15 +18,15 @@ def test_project_limits_override_the_defaults(site: ImageHarness) -> None:
 
     def of(project: str) -> dict[str, int]:
         async def work() -> dict[str, int]:
-            async with site.database.read() as db:
+            async with harness.database.read() as db:
                 return await limits.get_project_limits(db, PROJECTS[project])
 
-        project_limits: dict[str, int] = site.run(work())
+        project_limits: dict[str, int] = harness.run(work())
         return project_limits
 
     assert of("demo") == {}
-    site.limit(image_count_total=10, image_size_total=100, volumes=1)
-    site.limit("demo", image_count_total=3)
+    harness.limit(image_count_total=10, image_size_total=100, volumes=1)
+    harness.limit("demo", image_count_total=3)
     assert of("demo") == {"image_count_total": 3, "image_size_total": 100}
     assert of("other") == {"image_count_total": 10, "image_size_total": 100}
 

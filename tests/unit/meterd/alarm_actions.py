@@ -10,7 +10,7 @@ from tests.support.telemetry_harness import TelemetryHarness
 HIGH, LOW = (60, 70), (10, 20)
 
 
-def failed_actions(site: TelemetryHarness, alarm: dict[str, Any]) -> list[Any]:
+def failed_actions(harness: TelemetryHarness, alarm: dict[str, Any]) -> list[Any]:
     """Return the failed actions recorded in an alarm's history."""
-    history = site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}/history").body
+    history = harness.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}/history").body
     return [json.loads(change["detail"]) for change in history if change["type"] == "action failed"]

@@ -24,7 +24,7 @@ def shared_meters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Telemetr
 
 
 @pytest.fixture
-def site(shared_meters: TelemetryHarness) -> Iterator[TelemetryHarness]:
+def harness(shared_meters: TelemetryHarness) -> Iterator[TelemetryHarness]:
     for host in shared_meters.agents:  # The previous test may have advanced the clock.
         shared_meters.report(host)
     yield shared_meters
@@ -32,9 +32,9 @@ def site(shared_meters: TelemetryHarness) -> Iterator[TelemetryHarness]:
 
 
 @pytest.fixture
-def metrics(site: TelemetryHarness) -> Iterator[WatchedMetrics]:
+def metrics(harness: TelemetryHarness) -> Iterator[WatchedMetrics]:
     """Metric statistics that the test controls."""
-    watched = WatchedMetrics(site)
+    watched = WatchedMetrics(harness)
     yield watched
     watched.close()
 

@@ -14,9 +14,9 @@ ROW = re.compile(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|$", re.MULTILINE)
 RULE_LABELS = {PUBLIC: "none (public)", OWN: "any valid token"}
 
 
-def test_the_page_lists_every_operation(site: TelemetryHarness) -> None:
+def test_the_page_lists_every_operation(harness: TelemetryHarness) -> None:
     """The page is compared with the routing table."""
-    page, routes = PAGE.read_text(), routes_of(site.meterd)
+    page, routes = PAGE.read_text(), routes_of(harness.meterd)
     expected = sorted(
         (f"{route.method} {route.path}", RULE_LABELS.get(route.rule, f"`{route.rule}`"))
         for route in routes

@@ -17,15 +17,15 @@ BY_METRICS = "gnocchi_aggregation_by_metrics_threshold"
 
 
 @pytest.fixture
-def metric(site: TelemetryHarness) -> str:
+def metric(harness: TelemetryHarness) -> str:
     """A load metric with the values 60 and 70 in the last two minutes."""
     policy = {
         "name": "load",
         "aggregation_methods": ["mean", "rate:mean", "last", "first", "95pct"],
     }
     policy["definition"] = [{"granularity": 60, "points": 60}]  # type: ignore[assignment]
-    assert site.metric("POST", "/v1/archive_policy", policy, who="admin").status in {201, 409}
-    return create_measured_resource(site, RESOURCE, (10, 60, 70))
+    assert harness.metric("POST", "/v1/archive_policy", policy, who="admin").status in {201, 409}
+    return create_measured_resource(harness, RESOURCE, (10, 60, 70))
 
 
 def rule_of(kind: str, metric_id: str, **more: Any) -> dict[str, Any]:
@@ -42,41 +42,43 @@ def rule_of(kind: str, metric_id: str, **more: Any) -> dict[str, Any]:
     return threshold(**targets[kind]) | more
 
 
-def create_and_evaluate(site: TelemetryHarness, kind: str, rule: dict[str, Any]) -> dict[str, Any]:
+def create_and_evaluate(
+    harness: TelemetryHarness, kind: str, rule: dict[str, Any]
+) -> dict[str, Any]:
     """Create an alarm with this rule, evaluate it and return it."""
-    alarm = site.create_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
-    site.env.advance(-61)
-    site.evaluate_alarms()
-    return site.show_alarm(alarm)
+    alarm = harness.create_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
+    harness.env.advance(-61)
+    harness.evaluate_alarms()
+    return harness.show_alarm(alarm)
 
 
 @pytest.mark.parametrize("kind", [SINGLE_RESOURCE, BY_RESOURCES, BY_METRICS])
 def test_all_alarm_types_evaluate_the_metric(
-    site: TelemetryHarness, metric: str, kind: str
+    harness: TelemetryHarness, metric: str, kind: str
 ) -> None:
-    alarm = create_and_evaluate(site, kind, rule_of(kind, metric))
+    alarm = create_and_evaluate(harness, kind, rule_of(kind, metric))
     assert (alarm["state"], alarm["state_reason"][-4:]) == ("alarm", "70.0")
 
 
-def test_rate_aggregation_is_evaluated(site: TelemetryHarness, metric: str) -> None:
+def test_rate_aggregation_is_evaluated(harness: TelemetryHarness, metric: str) -> None:
     rule = rule_of(BY_RESOURCES, metric, aggregation_method="rate:mean", threshold=5)
-    alarm = create_and_evaluate(site, BY_RESOURCES, rule)
+    alarm = create_and_evaluate(harness, BY_RESOURCES, rule)
     assert (alarm["state"], alarm["state_reason"][-4:]) == ("alarm", "10.0")
 
 
 @pytest.mark.parametrize("kind", [BY_RESOURCES, BY_METRICS])
 @pytest.mark.parametrize(("method", "last"), [("mean", 37.5), ("rate:mean", 10.0)])
 def test_new_group_member_does_not_lower_the_rate(
-    site: TelemetryHarness, metric: str, kind: str, method: str, last: float
+    harness: TelemetryHarness, metric: str, kind: str, method: str, last: float
 ) -> None:
     """A counter's increase is computed per member, because a new member starts at 0."""
     members = {"query": json.dumps({"in": {"id": [RESOURCE, OTHER_RESOURCE]}})}
     if kind == BY_METRICS:
-        members = {"metrics": [metric, create_measured_resource(site, OTHER_RESOURCE, (5,))]}  # type: ignore[dict-item]
+        members = {"metrics": [metric, create_measured_resource(harness, OTHER_RESOURCE, (5,))]}  # type: ignore[dict-item]
     else:
-        create_measured_resource(site, OTHER_RESOURCE, (5,))
+        create_measured_resource(harness, OTHER_RESOURCE, (5,))
     alarm = create_and_evaluate(
-        site, kind, rule_of(kind, metric, aggregation_method=method, **members)
+        harness, kind, rule_of(kind, metric, aggregation_method=method, **members)
     )
     assert alarm["state_reason"].endswith(f"most recent: {last}")
 
@@ -86,22 +88,22 @@ def test_new_group_member_does_not_lower_the_rate(
     ("method", "last"), [("last", 40.0), ("first", 40.0), ("95pct", 40.0), ("rate:last", 7.0)]
 )
 def test_per_metric_aggregations_are_averaged_across_metrics(
-    site: TelemetryHarness, metric: str, kind: str, method: str, last: float
+    harness: TelemetryHarness, metric: str, kind: str, method: str, last: float
 ) -> None:
     members: dict[str, Any] = {
-        "metrics": [metric, create_measured_resource(site, OTHER_RESOURCE, (2, 6, 10))]
+        "metrics": [metric, create_measured_resource(harness, OTHER_RESOURCE, (2, 6, 10))]
     }
     if kind == BY_RESOURCES:
         members = {"query": json.dumps({"in": {"id": [RESOURCE, OTHER_RESOURCE]}})}
     alarm = create_and_evaluate(
-        site, kind, rule_of(kind, metric, aggregation_method=method, **members)
+        harness, kind, rule_of(kind, metric, aggregation_method=method, **members)
     )
     assert alarm["state_reason"].endswith(f"most recent: {last}")
 
 
-def test_rule_without_metrics_is_rejected(site: TelemetryHarness) -> None:
+def test_rule_without_metrics_is_rejected(harness: TelemetryHarness) -> None:
     definition = {"name": "a", "type": BY_METRICS, f"{BY_METRICS}_rule": threshold(metrics=[])}
-    assert site.alarming("POST", "/v2/alarms", definition).status == 400
+    assert harness.alarming("POST", "/v2/alarms", definition).status == 400
 
 
 @pytest.mark.parametrize(
@@ -124,17 +126,17 @@ def test_rule_without_metrics_is_rejected(site: TelemetryHarness) -> None:
     ],
 )
 def test_state_reason_names_the_missing_data(
-    site: TelemetryHarness, metric: str, kind: str, more: dict[str, Any], reason: str
+    harness: TelemetryHarness, metric: str, kind: str, more: dict[str, Any], reason: str
 ) -> None:
-    alarm = create_and_evaluate(site, kind, rule_of(kind, metric, **more))
+    alarm = create_and_evaluate(harness, kind, rule_of(kind, metric, **more))
     assert alarm["state"] == "insufficient data"
     assert reason in alarm["state_reason"]
 
 
-def test_invalid_query_is_rejected_on_creation(site: TelemetryHarness, metric: str) -> None:
+def test_invalid_query_is_rejected_on_creation(harness: TelemetryHarness, metric: str) -> None:
     rule = rule_of(BY_RESOURCES, metric, query='{"=": {"shape": 1}}')
     definition = {"name": "a", "type": BY_RESOURCES, f"{BY_RESOURCES}_rule": rule}
-    reply = site.alarming("POST", "/v2/alarms", definition)
+    reply = harness.alarming("POST", "/v2/alarms", definition)
     assert reply.status == 400
     assert "shape" in reply.body["error_message"]["faultstring"]
 
@@ -149,8 +151,8 @@ def test_invalid_query_is_rejected_on_creation(site: TelemetryHarness, metric: s
     ],
 )
 def test_prometheus_alarms_evaluate_promql(
-    site: TelemetryHarness, query: str, state: str, reason: str
+    harness: TelemetryHarness, query: str, state: str, reason: str
 ) -> None:
     rule = {"query": query, "threshold": 50, "comparison_operator": "gt"}
-    alarm = create_and_evaluate(site, "prometheus", rule)
+    alarm = create_and_evaluate(harness, "prometheus", rule)
     assert (alarm["state"], reason in alarm["state_reason"]) == (state, True), alarm

@@ -27,7 +27,7 @@ SECOND_NS = 10**9
 DAY_S = 86_400
 
 
-class Site:
+class Harness:
     """An in-memory object store and the `RingPoints` instances that use it."""
 
     def __init__(self) -> None:
@@ -64,60 +64,60 @@ class Site:
         )
 
 
-def run(work: Callable[[Site], Coroutine[Any, Any, None]]) -> None:
-    asyncio.run(work(Site()))
+def run(work: Callable[[Harness], Coroutine[Any, Any, None]]) -> None:
+    asyncio.run(work(Harness()))
 
 
 def test_reader_sees_points_sealed_and_trimmed_from_the_log() -> None:
-    async def work(site: Site) -> None:
-        await site.write(A, range(1))
-        reader = site.open()
+    async def work(harness: Harness) -> None:
+        await harness.write(A, range(1))
+        reader = harness.open()
         await reader.read([A])
-        await site.write(A, range(1, 2))
-        await site.seal()
-        site.env.advance(7200)
-        await site.points.compactor.clean_up()
+        await harness.write(A, range(1, 2))
+        await harness.seal()
+        harness.env.advance(7200)
+        await harness.points.compactor.clean_up()
         assert len((await reader.read([A]))[A].timestamps) == 2
 
     run(work)
 
 
 def test_deleted_metric_stays_deleted_while_old_blocks_have_it() -> None:
-    async def work(site: Site) -> None:
-        await site.write(A, range(5000))
-        await site.seal()
-        await site.points.delete([A])
-        await site.write(B, range(10))
-        await site.seal()
-        await site.write(B, range(10, 20))
-        await site.seal()
-        assert [len(run.blocks) for run in (await site.manifest()).runs] == [1, 1]
-        assert await site.seconds(A) == []
-        assert await site.points.metric_ids() == [B]
+    async def work(harness: Harness) -> None:
+        await harness.write(A, range(5000))
+        await harness.seal()
+        await harness.points.delete([A])
+        await harness.write(B, range(10))
+        await harness.seal()
+        await harness.write(B, range(10, 20))
+        await harness.seal()
+        assert [len(run.blocks) for run in (await harness.manifest()).runs] == [1, 1]
+        assert await harness.seconds(A) == []
+        assert await harness.points.metric_ids() == [B]
 
     run(work)
 
 
 def test_number_of_runs_stays_small() -> None:
-    async def work(site: Site) -> None:
+    async def work(harness: Harness) -> None:
         max_runs = 0
         for number in range(100):
-            await site.write(A, range(20 * number, 20 * number + 20))
-            await site.seal()
-            max_runs = max(max_runs, len((await site.manifest()).runs))
+            await harness.write(A, range(20 * number, 20 * number + 20))
+            await harness.seal()
+            max_runs = max(max_runs, len((await harness.manifest()).runs))
         assert max_runs <= 5
-        assert await site.seconds() == list(range(2000))
+        assert await harness.seconds() == list(range(2000))
 
     run(work)
 
 
 def test_merge_drops_points_past_their_retention() -> None:
-    async def work(site: Site) -> None:
-        await site.write(A, range(100))
-        await site.seal()
-        await site.write(A, range(100, 200), keep_s=120)
-        await site.seal()
-        assert await site.seconds() == list(range(79, 200))
+    async def work(harness: Harness) -> None:
+        await harness.write(A, range(100))
+        await harness.seal()
+        await harness.write(A, range(100, 200), keep_s=120)
+        await harness.seal()
+        assert await harness.seconds() == list(range(79, 200))
 
     run(work)
 
@@ -125,28 +125,28 @@ def test_merge_drops_points_past_their_retention() -> None:
 def test_future_point_does_not_expire_other_points() -> None:
     """This simulates a clock that was briefly wrong."""
 
-    async def work(site: Site) -> None:
-        now_s = site.env.wall_us() // 1_000_000
-        await site.write(A, range(now_s - 100, now_s))
-        await site.seal()
-        await site.write(A, range(now_s + 10 * DAY_S, now_s + 10 * DAY_S + 50))
-        await site.seal()
-        assert len((await site.manifest()).runs) == 1
-        assert len(await site.seconds()) == 150
+    async def work(harness: Harness) -> None:
+        now_s = harness.env.wall_us() // 1_000_000
+        await harness.write(A, range(now_s - 100, now_s))
+        await harness.seal()
+        await harness.write(A, range(now_s + 10 * DAY_S, now_s + 10 * DAY_S + 50))
+        await harness.seal()
+        assert len((await harness.manifest()).runs) == 1
+        assert len(await harness.seconds()) == 150
 
     run(work)
 
 
 def test_replaced_objects_are_deleted_after_a_grace_period() -> None:
-    async def work(site: Site) -> None:
+    async def work(harness: Harness) -> None:
         for start in (0, 100):
-            await site.write(A, range(start, start + 100))
-            await site.seal()
+            await harness.write(A, range(start, start + 100))
+            await harness.seal()
         for seconds, blocks, entries in ((1, 3, 2), (7200, 1, 1)):
-            site.env.advance(seconds)
-            await site.points.compactor.clean_up()
-            assert len(await site.names("block/")) == blocks
-            assert len(await site.names("log/")) == entries
+            harness.env.advance(seconds)
+            await harness.points.compactor.clean_up()
+            assert len(await harness.names("block/")) == blocks
+            assert len(await harness.names("log/")) == entries
 
     run(work)
 
@@ -154,17 +154,17 @@ def test_replaced_objects_are_deleted_after_a_grace_period() -> None:
 def test_idle_process_finds_blocks_merged_by_another() -> None:
     """This holds even if nothing has been written since the merge."""
 
-    async def work(site: Site) -> None:
-        await site.write(A, range(50_000))
-        await site.seal()
-        await site.write(A, range(50_000, 80_000))
-        idle_processes = [site.open() for _ in range(3)]
+    async def work(harness: Harness) -> None:
+        await harness.write(A, range(50_000))
+        await harness.seal()
+        await harness.write(A, range(50_000, 80_000))
+        idle_processes = [harness.open() for _ in range(3)]
         for idle_process in idle_processes:
             await idle_process.read([B])
-        await site.seal()
-        site.env.advance(7200)
-        await site.points.compactor.clean_up()
-        assert len(await site.names("block/")) == 1
+        await harness.seal()
+        harness.env.advance(7200)
+        await harness.points.compactor.clean_up()
+        assert len(await harness.names("block/")) == 1
         assert len((await idle_processes[0].read([A]))[A].timestamps) == 80_000
         assert (await idle_processes[1].newest([A]))[A] == 79_999 * SECOND_NS
         assert await idle_processes[2].metric_ids() == [A]
@@ -173,15 +173,16 @@ def test_idle_process_finds_blocks_merged_by_another() -> None:
 
 
 def test_concurrent_seals_do_not_duplicate_points() -> None:
-    async def work(site: Site) -> None:
-        await site.write(A, range(10))
-        other = site.open()
-        sealed = await asyncio.gather(site.points.compactor.seal(), other.compactor.seal())
+    async def work(harness: Harness) -> None:
+        await harness.write(A, range(10))
+        other = harness.open()
+        sealed = await asyncio.gather(harness.points.compactor.seal(), other.compactor.seal())
         assert sorted(sealed) == [False, True]
         assert (
-            sum(block.points for run in (await site.manifest()).runs for block in run.blocks) == 10
+            sum(block.points for run in (await harness.manifest()).runs for block in run.blocks)
+            == 10
         )
-        for points in (site.points, other):
+        for points in (harness.points, other):
             assert len((await points.read([A]))[A].timestamps) == 10
 
     run(work)

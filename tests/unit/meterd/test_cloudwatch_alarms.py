@@ -32,11 +32,11 @@ def alarm(metric: str, statistic: str, threshold: int, **more: Any) -> dict[str,
     return resource("AWS::CloudWatch::Alarm", **values | numbers | more, Dimensions=dimensions)
 
 
-def test_group_scales_on_the_load_of_its_members(site: TelemetryHarness) -> None:
+def test_group_scales_on_the_load_of_its_members(harness: TelemetryHarness) -> None:
     """A fake guest reads one block each second."""
     launch = {"LaunchConfigurationName": {"get_resource": "launch"}}
     policy = {"AdjustmentType": "ChangeInCapacity", "ScalingAdjustment": 1}
-    stack = site.make(
+    stack = harness.create(
         template_of(
             launch=resource(
                 "AWS::AutoScaling::LaunchConfiguration", ImageId=IMAGE, InstanceType="f1"
@@ -55,18 +55,18 @@ def test_group_scales_on_the_load_of_its_members(site: TelemetryHarness) -> None
         )
     )
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    (member,) = member_ids(site, MEMBER)
-    host = host_of(site, member)
-    site.fakes[host].machines[member].load = 0.9
+    (member,) = member_ids(harness, MEMBER)
+    host = host_of(harness, member)
+    harness.fakes[host].machines[member].load = 0.9
     for _ in range(6):
-        site.measure(host)
-    site.evaluate_alarms()
-    states = {each["name"]: each["state"] for each in site.alarming("GET", "/v2/alarms").body}
+        harness.measure(host)
+    harness.evaluate_alarms()
+    states = {each["name"]: each["state"] for each in harness.alarming("GET", "/v2/alarms").body}
     assert states == {"cpu": "alarm", "some": "alarm", "many": "ok"}
-    site.finish()
-    assert len(member_ids(site, MEMBER)) == 2
-    assert site.delete() == "DELETE_COMPLETE"
-    assert site.alarming("GET", "/v2/alarms").body == []
+    harness.finish()
+    assert len(member_ids(harness, MEMBER)) == 2
+    assert harness.delete() == "DELETE_COMPLETE"
+    assert harness.alarming("GET", "/v2/alarms").body == []
 
 
 @pytest.mark.parametrize(
@@ -79,7 +79,9 @@ def test_unsupported_values_are_rejected_by_name(name: str, value: str) -> None:
         MetricAlarm().validate_properties(properties, "alarm")
 
 
-def test_topic_receives_only_state_changes(site: TelemetryHarness, metrics: WatchedMetrics) -> None:
+def test_topic_receives_only_state_changes(
+    harness: TelemetryHarness, metrics: WatchedMetrics
+) -> None:
     published = []
 
     class Queues:
@@ -87,15 +89,15 @@ def test_topic_receives_only_state_changes(site: TelemetryHarness, metrics: Watc
             published.append(body)
             return Reply(200, {}, b"{}")
 
-    object.__setattr__(site.meterd, "queues", Queues())
+    object.__setattr__(harness.meterd, "queues", Queues())
     try:
         arn = "arn:aws:sns:RegionOne:123456789012:ops"
-        site.create_alarm(metric_alarm(alarm_actions=[arn], repeat_actions=True))
+        harness.create_alarm(metric_alarm(alarm_actions=[arn], repeat_actions=True))
         metrics.values = HIGH
-        site.evaluate_alarms()
-        site.evaluate_alarms()
+        harness.evaluate_alarms()
+        harness.evaluate_alarms()
     finally:
-        object.__setattr__(site.meterd, "queues", None)
+        object.__setattr__(harness.meterd, "queues", None)
     (events,) = published
     assert (events.arn, events.sender) == (arn, (topic_action.SERVICE, 'ALARM: "busy"'))
     assert json.loads(events.bodies[0])["OldStateValue"] == "INSUFFICIENT_DATA"

@@ -20,33 +20,35 @@ from tests.support.watched_metrics import WatchedMetrics
 DAY_S = 86_400
 
 
-def evaluate_and_show(site: TelemetryHarness, alarm: dict[str, Any]) -> dict[str, Any]:
+def evaluate_and_show(harness: TelemetryHarness, alarm: dict[str, Any]) -> dict[str, Any]:
     """Advance a minute, evaluate the alarms and return this one."""
-    site.evaluate_alarms()
-    return site.show_alarm(alarm)
+    harness.evaluate_alarms()
+    return harness.show_alarm(alarm)
 
 
-def test_alarm_state_follows_its_metrics(site: TelemetryHarness, metrics: WatchedMetrics) -> None:
-    alarm = site.create_alarm(metric_alarm())
+def test_alarm_state_follows_its_metrics(
+    harness: TelemetryHarness, metrics: WatchedMetrics
+) -> None:
+    alarm = harness.create_alarm(metric_alarm())
     metrics.values = (10, 60, 70)
-    assert evaluate_and_show(site, alarm)["state"] == "alarm"
+    assert evaluate_and_show(harness, alarm)["state"] == "alarm"
     metrics.values = (60, 70, 10)
-    assert evaluate_and_show(site, alarm)["state"] == "alarm"
+    assert evaluate_and_show(harness, alarm)["state"] == "alarm"
     metrics.values = (70, 10, 20)
-    assert evaluate_and_show(site, alarm)["state"] == "ok"
-    history = site.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}/history").body
+    assert evaluate_and_show(harness, alarm)["state"] == "ok"
+    history = harness.alarming("GET", f"/v2/alarms/{alarm['alarm_id']}/history").body
     assert [change["type"] for change in history] == ["state transition"] * 2 + ["creation"]
     expected = "Transition to ok due to 2 samples inside threshold, most recent: 20.0"
     assert json.loads(history[0]["detail"]) == {"state": "ok", "transition_reason": expected}
 
 
 def test_metrics_are_queried_as_the_alarms_project(
-    site: TelemetryHarness, metrics: WatchedMetrics
+    harness: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     """The query covers one extra period, because the last one may be incomplete."""
-    site.create_alarm(metric_alarm({"aggregation_method": "rate:mean"}))
-    site.evaluate_alarms()
-    path, query, body, project_id = metrics.asked[-1]
+    harness.create_alarm(metric_alarm({"aggregation_method": "rate:mean"}))
+    harness.evaluate_alarms()
+    path, query, body, project_id = metrics.requests[-1]
     assert (path, project_id) == ("/metric/v1/aggregates", PROJECTS["demo"])
     changes = ["rateofchange", ["metric", [METRIC, "mean"]]]
     assert body == {"operations": ["aggregate", "mean", changes]}
@@ -54,15 +56,15 @@ def test_metrics_are_queried_as_the_alarms_project(
 
 
 def test_resource_id_is_escaped_in_the_metric_query(
-    site: TelemetryHarness, metrics: WatchedMetrics
+    harness: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     kind = "gnocchi_resources_threshold"
     metrics.add_server("a#b?c")
     rule = threshold(metric="cpu", resource_id="a#b?c", resource_type="instance")
-    alarm = site.create_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
+    alarm = harness.create_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
     metrics.values = (1, 2)
-    assert evaluate_and_show(site, alarm)["state"] == "ok"
-    assert metrics.asked[-1][0] == "/metric/v1/resource/generic/a%23b%3Fc/metric/cpu/measures"
+    assert evaluate_and_show(harness, alarm)["state"] == "ok"
+    assert metrics.requests[-1][0] == "/metric/v1/resource/generic/a%23b%3Fc/metric/cpu/measures"
 
 
 @pytest.mark.parametrize(
@@ -73,25 +75,25 @@ def test_resource_id_is_escaped_in_the_metric_query(
     ],
 )
 def test_query_failure_becomes_the_insufficient_data_reason(
-    site: TelemetryHarness, metrics: WatchedMetrics, name: str, reason: str
+    harness: TelemetryHarness, metrics: WatchedMetrics, name: str, reason: str
 ) -> None:
-    alarm = site.create_alarm(metric_alarm({"metrics": [name]}, state="ok"))
+    alarm = harness.create_alarm(metric_alarm({"metrics": [name]}, state="ok"))
     metrics.values, metrics.failure = (10, 20), Unavailable("Away", "The disk rests.")
-    evaluated = evaluate_and_show(site, alarm)
+    evaluated = evaluate_and_show(harness, alarm)
     assert evaluated["state"] == "insufficient data"
     assert reason in evaluated["state_reason"]
 
 
-def test_alarm_without_metrics_gets_a_state_reason(site: TelemetryHarness) -> None:
+def test_alarm_without_metrics_gets_a_state_reason(harness: TelemetryHarness) -> None:
     """The reason is set even if the alarm has never changed state."""
     assert (
-        evaluate_and_show(site, site.create_alarm(metric_alarm()))["state_reason"]
+        evaluate_and_show(harness, harness.create_alarm(metric_alarm()))["state_reason"]
         != "Not evaluated yet"
     )
 
 
 def test_composite_alarm_queries_each_of_its_rules(
-    site: TelemetryHarness, metrics: WatchedMetrics
+    harness: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     search = json.dumps({"=": {"server_group": "one"}})
     kind = "gnocchi_aggregation_by_resources_threshold"
@@ -105,28 +107,30 @@ def test_composite_alarm_queries_each_of_its_rules(
     rule = {"or": [first, second]}
     metrics.add_server("web", "one")
     metrics.values = (10, 20)
-    alarm = site.create_alarm({"name": "a", "type": "composite", "composite_rule": rule})
-    metrics.asked.clear()
-    assert evaluate_and_show(site, alarm)["state"] == "alarm"
-    (_, _, body, _), (path, query, _, _) = metrics.asked
+    alarm = harness.create_alarm({"name": "a", "type": "composite", "composite_rule": rule})
+    metrics.requests.clear()
+    assert evaluate_and_show(harness, alarm)["state"] == "alarm"
+    (_, _, body, _), (path, query, _, _) = metrics.requests
     assert body["search"] == {"=": {"server_group": "one"}}
     assert (path, query["query"]) == ("/prometheus/api/v1/query", "vector(20)")
 
 
 def test_invalid_resource_query_is_rejected_on_creation(
-    site: TelemetryHarness, metrics: WatchedMetrics
+    harness: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     """Validation runs no search, because a stack may be waiting in its transaction."""
     kind = "gnocchi_aggregation_by_resources_threshold"
     rule = threshold(metric="cpu", resource_type="instance", query='{"shape": 1}')
-    reply = site.alarming("POST", "/v2/alarms", {"name": "a", "type": kind, f"{kind}_rule": rule})
+    reply = harness.alarming(
+        "POST", "/v2/alarms", {"name": "a", "type": kind, f"{kind}_rule": rule}
+    )
     assert reply.status == 400
     assert reply.body["error_message"]["faultstring"].endswith("rejected: extra keys not allowed")
-    assert metrics.asked == []
+    assert metrics.requests == []
 
 
 def test_inactive_and_event_alarms_are_not_evaluated(
-    site: TelemetryHarness, metrics: WatchedMetrics
+    harness: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     leap_day = {"name": "leap day", "start": "0 0 29 2 *", "duration": 60}
     for definition in (
@@ -134,27 +138,27 @@ def test_inactive_and_event_alarms_are_not_evaluated(
         metric_alarm(time_constraints=[leap_day]),
         event_alarm(),
     ):
-        site.create_alarm(definition)
-    site.evaluate_alarms()
-    assert metrics.asked == []
+        harness.create_alarm(definition)
+    harness.evaluate_alarms()
+    assert metrics.requests == []
 
 
 def test_alarms_recover_after_the_clock_was_ahead(
-    site: TelemetryHarness, metrics: WatchedMetrics
+    harness: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
-    alarm, day_s = site.create_alarm(metric_alarm()), 86_400
+    alarm, day_s = harness.create_alarm(metric_alarm()), 86_400
     metrics.values = (10, 20)
-    site.env.advance(day_s)
-    assert evaluate_and_show(site, alarm)["state"] == "ok"
-    site.env.advance(-day_s)
+    harness.env.advance(day_s)
+    assert evaluate_and_show(harness, alarm)["state"] == "ok"
+    harness.env.advance(-day_s)
     metrics.values = (60, 70)
-    assert evaluate_and_show(site, alarm)["state"] == "ok"
-    site.run(Evaluator(site.meterd).repair_schedule())
-    assert evaluate_and_show(site, alarm)["state"] == "alarm"
+    assert evaluate_and_show(harness, alarm)["state"] == "ok"
+    harness.run(Evaluator(harness.meterd).repair_schedule())
+    assert evaluate_and_show(harness, alarm)["state"] == "alarm"
 
 
 def test_evaluator_survives_an_unexpected_error(
-    site: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
+    harness: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     evaluated_once = asyncio.Event()
 
@@ -163,7 +167,7 @@ def test_evaluator_survives_an_unexpected_error(
         raise ValueError
 
     async def run() -> None:
-        task = asyncio.create_task(Evaluator(site.meterd).run_forever())
+        task = asyncio.create_task(Evaluator(harness.meterd).run_forever())
         for _ in range(2):
             await evaluated_once.wait()
             evaluated_once.clear()
@@ -172,67 +176,69 @@ def test_evaluator_survives_an_unexpected_error(
 
     monkeypatch.setattr(Evaluator, "evaluate_due", fail)
     monkeypatch.setattr("meterd.alarms.evaluator.POLL_INTERVAL_S", 0)
-    site.run(run())
+    harness.run(run())
 
 
 def test_identical_queries_of_several_alarms_run_once(
-    site: TelemetryHarness, metrics: WatchedMetrics
+    harness: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     """A scaling group typically has one alarm for high load and one for low load."""
-    high = site.create_alarm(metric_alarm())
-    low = site.create_alarm(metric_alarm({"comparison_operator": "lt"}))
+    high = harness.create_alarm(metric_alarm())
+    low = harness.create_alarm(metric_alarm({"comparison_operator": "lt"}))
     metrics.values = (60, 70)
-    site.evaluate_alarms()
-    assert len(metrics.asked) == 1
-    assert [site.show_alarm(alarm)["state"] for alarm in (high, low)] == ["alarm", "ok"]
+    harness.evaluate_alarms()
+    assert len(metrics.requests) == 1
+    assert [harness.show_alarm(alarm)["state"] for alarm in (high, low)] == ["alarm", "ok"]
 
 
 def test_alarm_is_evaluated_by_only_one_process(
-    site: TelemetryHarness, metrics: WatchedMetrics
+    harness: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     """A second process finds nothing due.
 
     A slow evaluation does not overwrite a concurrent change.
     """
-    alarm = site.create_alarm(metric_alarm())
+    alarm = harness.create_alarm(metric_alarm())
     metrics.values, evaluated_counts = (60, 70), list[int]()
 
     async def meanwhile() -> None:
         metrics.meanwhile = None
-        evaluated_counts.append(await Evaluator(site.meterd).evaluate_due())
-        async with site.database.write() as db:
+        evaluated_counts.append(await Evaluator(harness.meterd).evaluate_due())
+        async with harness.database.write() as db:
             row = await rows.by_id(db, alarms.TABLE, alarm["alarm_id"])
             assert row is not None
-            await alarms.set_state(db, site.meterd, row, "ok", alarms.Actor("", ""))
+            await alarms.set_state(db, harness.meterd, row, "ok", alarms.Actor("", ""))
 
     metrics.meanwhile = meanwhile
-    assert evaluate_and_show(site, alarm)["state_reason"] == "Manually set via API"
+    assert evaluate_and_show(harness, alarm)["state_reason"] == "Manually set via API"
     assert evaluated_counts == [0]
-    assert evaluate_and_show(site, alarm)["state"] == "alarm"
+    assert evaluate_and_show(harness, alarm)["state"] == "alarm"
 
 
 def test_slow_alarms_delay_only_their_own_project(
-    site: TelemetryHarness, metrics: WatchedMetrics, monkeypatch: pytest.MonkeyPatch
+    harness: TelemetryHarness, metrics: WatchedMetrics, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Projects take turns, and alarms that were not started in time remain due."""
     monkeypatch.setattr(evaluator, "PASS_TIME_LIMIT_S", 0.3)
     monkeypatch.setattr(evaluator, "BATCH_SIZE", 20)
-    many = [site.create_alarm(metric_alarm({"metrics": [metrics.add_metric()]})) for _ in range(40)]
-    other_alarm = site.create_alarm(
+    many = [
+        harness.create_alarm(metric_alarm({"metrics": [metrics.add_metric()]})) for _ in range(40)
+    ]
+    other_alarm = harness.create_alarm(
         metric_alarm({"metrics": [metrics.add_metric("other")]}), who="other"
     )
 
     async def slowly() -> None:
-        if metrics.asked[-1][3] == PROJECTS["demo"]:
+        if metrics.requests[-1][3] == PROJECTS["demo"]:
             await asyncio.sleep(0.1)
 
     metrics.values, metrics.meanwhile = (60, 70), slowly
-    site.env.advance(61)
-    site.run(Evaluator(site.meterd).evaluate_due())
-    assert site.show_alarm(other_alarm)["state"] == "alarm"
-    states = [site.show_alarm(alarm)["state"] for alarm in many]
+    harness.env.advance(61)
+    harness.run(Evaluator(harness.meterd).evaluate_due())
+    assert harness.show_alarm(other_alarm)["state"] == "alarm"
+    states = [harness.show_alarm(alarm)["state"] for alarm in many]
     assert 0 < states.count("alarm") < 10
     metrics.meanwhile = None
-    while site.run(Evaluator(site.meterd).evaluate_due()):
+    while harness.run(Evaluator(harness.meterd).evaluate_due()):
         pass
-    assert {site.show_alarm(alarm)["state"] for alarm in many} == {"alarm"}
+    assert {harness.show_alarm(alarm)["state"] for alarm in many} == {"alarm"}

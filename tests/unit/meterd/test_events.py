@@ -61,26 +61,28 @@ def test_all_conditions_must_hold(kind: str, query: list[Any], *, expected: bool
     assert matches({"event_type": kind, "query": query}, EVENT) is expected
 
 
-def test_server_state_change_raises_an_event_alarm(site: TelemetryHarness) -> None:
+def test_server_state_change_raises_an_event_alarm(harness: TelemetryHarness) -> None:
     """Only matching alarms in the server's project are raised."""
-    server = site.boot()
+    server = harness.boot()
     query = [condition("traits.instance_id", server["id"]), condition("traits.state", "stopped")]
     rule = {"event_type": "compute.instance.up*", "query": query}
-    same_project = site.create_alarm(event_alarm(event_rule=rule))
-    other_project = site.create_alarm(event_alarm(event_rule=rule), who="other")
-    site.call("POST", f"/servers/{server['id']}/action", {"os-stop": None})
-    site.run_until_idle()
-    site.run(site.notices.run_until_idle())
-    alarm = site.show_alarm(same_project)
+    same_project = harness.create_alarm(event_alarm(event_rule=rule))
+    other_project = harness.create_alarm(event_alarm(event_rule=rule), who="other")
+    harness.call("POST", f"/servers/{server['id']}/action", {"os-stop": None})
+    harness.run_until_idle()
+    harness.run(harness.notices.run_until_idle())
+    alarm = harness.show_alarm(same_project)
     assert alarm["state"] == "alarm"
     assert "event_type=compute.instance.update> hits the query" in alarm["state_reason"]
-    assert site.show_alarm(other_project)["state"] == "insufficient data"
+    assert harness.show_alarm(other_project)["state"] == "insufficient data"
 
 
-def test_event_alarms_are_evaluated_after_the_servers_transaction(site: TelemetryHarness) -> None:
+def test_event_alarms_are_evaluated_after_the_servers_transaction(
+    harness: TelemetryHarness,
+) -> None:
     """The number of alarms does not delay the transaction, and each gets the event once."""
     event_alarms = [
-        site.create_alarm(event_alarm(name=str(number), repeat_actions=True))
+        harness.create_alarm(event_alarm(name=str(number), repeat_actions=True))
         for number in range(45)
     ]
     counted: list[int] = []
@@ -89,90 +91,90 @@ def test_event_alarms_are_evaluated_after_the_servers_transaction(site: Telemetr
         if "server" in changes:
             counted.append(await rows.count(db, events.TABLE, events.TABLE.c.state == "alarm"))
 
-    site.database.accounting_hooks.append(count)
+    harness.database.accounting_hooks.append(count)
     try:
-        site.boot()
+        harness.boot()
     finally:
-        site.database.accounting_hooks.remove(count)
+        harness.database.accounting_hooks.remove(count)
     assert set(counted) == {0}
-    site.run(site.notices.run_until_idle())
-    assert {site.show_alarm(alarm)["state"] for alarm in event_alarms} == {"alarm"}
+    harness.run(harness.notices.run_until_idle())
+    assert {harness.show_alarm(alarm)["state"] for alarm in event_alarms} == {"alarm"}
 
 
 def test_event_alarm_failure_does_not_fail_the_server_operation(
-    site: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
+    harness: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def fail(*arguments: object) -> None:
         raise ValueError(arguments)
 
     monkeypatch.setattr(events, "queue_events", fail)
-    assert site.boot()["status"] == "ACTIVE"
+    assert harness.boot()["status"] == "ACTIVE"
 
 
-def was_raised(site: TelemetryHarness, alarm: dict[str, Any]) -> bool:
+def was_raised(harness: TelemetryHarness, alarm: dict[str, Any]) -> bool:
     """Return True if an alarm was raised since the last call, and reset it."""
-    site.run_until_idle()
-    site.run(site.notices.run_until_idle())
-    is_raised: bool = site.show_alarm(alarm)["state"] == "alarm"
-    site.alarming("PUT", f"/v2/alarms/{alarm['alarm_id']}/state", "ok")
+    harness.run_until_idle()
+    harness.run(harness.notices.run_until_idle())
+    is_raised: bool = harness.show_alarm(alarm)["state"] == "alarm"
+    harness.alarming("PUT", f"/v2/alarms/{alarm['alarm_id']}/state", "ok")
     return is_raised
 
 
-def create_alarms(site: TelemetryHarness, *types: str) -> dict[str, dict[str, Any]]:
+def create_alarms(harness: TelemetryHarness, *types: str) -> dict[str, dict[str, Any]]:
     """Create one alarm for each event type."""
     return {
-        event_type: site.create_alarm(event_alarm(event_rule={"event_type": event_type}))
+        event_type: harness.create_alarm(event_alarm(event_rule={"event_type": event_type}))
         for event_type in types
     }
 
 
 def raised_event_types(
-    site: TelemetryHarness, alarms_by_type: dict[str, dict[str, Any]]
+    harness: TelemetryHarness, alarms_by_type: dict[str, dict[str, Any]]
 ) -> list[str]:
     """Return the event types whose alarms were raised since the last call."""
-    return [name for name, alarm in alarms_by_type.items() if was_raised(site, alarm)]
+    return [name for name, alarm in alarms_by_type.items() if was_raised(harness, alarm)]
 
 
-def test_each_server_action_emits_its_event(site: TelemetryHarness) -> None:
+def test_each_server_action_emits_its_event(harness: TelemetryHarness) -> None:
     actions = {"os-stop": "power_off", "os-start": "power_on", "pause": "pause"}
     names = ("create", *actions.values(), "delete")
-    alarms_by_type = create_alarms(site, *(f"compute.instance.{name}.end" for name in names))
-    path = f"/servers/{site.boot()['id']}"
-    assert raised_event_types(site, alarms_by_type) == ["compute.instance.create.end"]
+    alarms_by_type = create_alarms(harness, *(f"compute.instance.{name}.end" for name in names))
+    path = f"/servers/{harness.boot()['id']}"
+    assert raised_event_types(harness, alarms_by_type) == ["compute.instance.create.end"]
     for action, name in actions.items():
-        site.call("POST", f"{path}/action", {action: None})
-        assert raised_event_types(site, alarms_by_type) == [f"compute.instance.{name}.end"]
-    site.call("DELETE", path)
-    assert raised_event_types(site, alarms_by_type) == ["compute.instance.delete.end"]
+        harness.call("POST", f"{path}/action", {action: None})
+        assert raised_event_types(harness, alarms_by_type) == [f"compute.instance.{name}.end"]
+    harness.call("DELETE", path)
+    assert raised_event_types(harness, alarms_by_type) == ["compute.instance.delete.end"]
 
 
-def test_volumes_and_snapshots_emit_events_including_deletion(site: TelemetryHarness) -> None:
+def test_volumes_and_snapshots_emit_events_including_deletion(harness: TelemetryHarness) -> None:
     alarms_by_type = create_alarms(
-        site, "volume.create.end", "volume.resize.*", "snapshot.c*", "*.delete.end"
+        harness, "volume.create.end", "volume.resize.*", "snapshot.c*", "*.delete.end"
     )
     query = [condition("traits.size", "2", kind="integer"), condition("traits.display_name", "v")]
-    delete_alarm = site.create_alarm(
+    delete_alarm = harness.create_alarm(
         event_alarm(event_rule={"event_type": "volume.delete.*", "query": query})
     )
 
     def request(method: str, path: str, body: Any = None) -> Any:
-        reply = site.call(method, f"/v3{path}", body, prefix="/volume")
+        reply = harness.call(method, f"/v3{path}", body, prefix="/volume")
         assert reply.status < 300, reply
         return reply.body
 
     name = request("POST", "/volumes", {"volume": {"size": 1, "name": "v"}})["volume"]["id"]
-    assert raised_event_types(site, alarms_by_type) == ["volume.create.end"]
+    assert raised_event_types(harness, alarms_by_type) == ["volume.create.end"]
     request("POST", f"/volumes/{name}/action", {"os-extend": {"new_size": 2}})
-    assert raised_event_types(site, alarms_by_type) == ["volume.resize.*"]
+    assert raised_event_types(harness, alarms_by_type) == ["volume.resize.*"]
     snapshot = request("POST", "/snapshots", {"snapshot": {"volume_id": name}})["snapshot"]["id"]
-    assert raised_event_types(site, alarms_by_type) == ["snapshot.c*"]
+    assert raised_event_types(harness, alarms_by_type) == ["snapshot.c*"]
     request("DELETE", f"/snapshots/{snapshot}")
-    assert (raised_event_types(site, alarms_by_type), was_raised(site, delete_alarm)) == (
+    assert (raised_event_types(harness, alarms_by_type), was_raised(harness, delete_alarm)) == (
         ["*.delete.end"],
         False,
     )
     request("DELETE", f"/volumes/{name}")
-    assert was_raised(site, delete_alarm)
+    assert was_raised(harness, delete_alarm)
 
 
 def test_every_trait_maps_to_a_column_of_its_resource() -> None:
@@ -181,27 +183,27 @@ def test_every_trait_maps_to_a_column_of_its_resource() -> None:
         assert {column_path.partition(".")[0] for column_path in kind.traits.values()} <= columns
 
 
-def test_rolled_back_event_is_not_emitted(site: TelemetryHarness) -> None:
+def test_rolled_back_event_is_not_emitted(harness: TelemetryHarness) -> None:
     """The event is dropped even though the enclosing transaction commits."""
-    (alarm,) = create_alarms(site, "floatingip.*").values()
+    (alarm,) = create_alarms(harness, "floatingip.*").values()
     row = {"id": "one", "project_id": alarm["project_id"]}
 
     async def work(*, fails: bool) -> None:
-        async with site.database.shared_transaction():
+        async with harness.database.shared_transaction():
             with contextlib.suppress(ValueError):
-                async with site.database.write() as db:
+                async with harness.database.write() as db:
                     record_event(db, "floating_ip", "delete", row)
                     if fails:
                         raise ValueError
 
     for fails in (True, False):
-        site.run(work(fails=fails))
-        assert was_raised(site, alarm) is not fails
+        harness.run(work(fails=fails))
+        assert was_raised(harness, alarm) is not fails
 
 
-def test_unsupported_event_type_is_rejected_with_a_reason(site: TelemetryHarness) -> None:
+def test_unsupported_event_type_is_rejected_with_a_reason(harness: TelemetryHarness) -> None:
     definition = event_alarm(event_rule={"event_type": "share.create.*"})
-    reply = site.alarming("POST", "/v2/alarms", definition)
+    reply = harness.alarming("POST", "/v2/alarms", definition)
     message = reply.body["error_message"]["faultstring"]
     assert (reply.status, "share.create.*" in message, "volume.create.end" in message) == (
         400,
@@ -222,35 +224,35 @@ def test_unsupported_event_type_is_rejected_with_a_reason(site: TelemetryHarness
     ],
 )
 def test_alarm_that_can_never_match_reports_it_in_its_reason(
-    site: TelemetryHarness, rule: dict[str, Any], reason: str
+    harness: TelemetryHarness, rule: dict[str, Any], reason: str
 ) -> None:
     """The reason is cleared when the rule is fixed, and returns if the rule breaks again."""
-    alarm = site.create_alarm(event_alarm(event_rule=rule))
+    alarm = harness.create_alarm(event_alarm(event_rule=rule))
     path = f"/v2/alarms/{alarm['alarm_id']}"
 
     def reason_after_evaluation() -> str:
-        site.env.advance(60)
-        site.run(Evaluator(site.meterd).evaluate_due())
-        return str(site.alarming("GET", path).body["state_reason"])
+        harness.env.advance(60)
+        harness.run(Evaluator(harness.meterd).evaluate_due())
+        return str(harness.alarming("GET", path).body["state_reason"])
 
     assert alarm["state_reason"] == "Not evaluated yet"
     assert reason_after_evaluation().endswith(reason)
-    assert site.alarming("PUT", path, event_alarm()).body["state_reason"] == "Not evaluated yet"
+    assert harness.alarming("PUT", path, event_alarm()).body["state_reason"] == "Not evaluated yet"
     assert reason_after_evaluation() == "Not evaluated yet"
-    site.alarming("PUT", path, event_alarm(event_rule=rule))
+    harness.alarming("PUT", path, event_alarm(event_rule=rule))
     assert reason_after_evaluation().endswith(reason)
-    site.env.advance(60)
-    assert site.run(Evaluator(site.meterd).evaluate_due()) == 0
+    harness.env.advance(60)
+    assert harness.run(Evaluator(harness.meterd).evaluate_due()) == 0
 
 
-def test_load_balancer_alarm_reports_that_the_pool_is_missing(site: TelemetryHarness) -> None:
+def test_load_balancer_alarm_reports_that_the_pool_is_missing(harness: TelemetryHarness) -> None:
     """Aodh behaves the same way without Octavia."""
     kind, rule = "loadbalancer_member_health", {"stack_id": "s", "autoscaling_group_id": "g"}
     definition = {"name": "a", "type": kind, f"{kind}_rule": rule}
-    assert site.alarming("POST", "/v2/alarms", definition).status == 400
-    alarm = site.create_alarm(definition | {f"{kind}_rule": rule | {"pool_id": "p"}})
-    site.evaluate_alarms()
-    evaluated = site.show_alarm(alarm)
+    assert harness.alarming("POST", "/v2/alarms", definition).status == 400
+    alarm = harness.create_alarm(definition | {f"{kind}_rule": rule | {"pool_id": "p"}})
+    harness.evaluate_alarms()
+    evaluated = harness.show_alarm(alarm)
     assert evaluated["state"] == "insufficient data"
     assert evaluated["state_reason"].endswith("no load balancers, so pool p does not exist")
 
@@ -261,25 +263,25 @@ SERVER_EVENT_PREFIX = "compute.instance."
 class Listener:
     """A separate cloud with an alarm whose webhook receives every event of a project."""
 
-    def __init__(self, site: TelemetryHarness, webhook: Webhook) -> None:
-        self.site, self.webhook = site, webhook
-        self.alarm = site.create_alarm(
+    def __init__(self, harness: TelemetryHarness, webhook: Webhook) -> None:
+        self.harness, self.webhook = harness, webhook
+        self.alarm = harness.create_alarm(
             event_alarm(repeat_actions=True, alarm_actions=[webhook.url])
         )
 
     def request(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
         """Send a request that must succeed. `path` starts with the service prefix."""
         prefix, _, rest = path[1:].partition("/")
-        reply = self.site.call(method, f"/{rest}", body, prefix=f"/{prefix}", **options)
+        reply = self.harness.call(method, f"/{rest}", body, prefix=f"/{prefix}", **options)
         assert reply.status < 300, reply
         return reply.body
 
     def events(self) -> list[tuple[str, dict[str, Any]]]:
         """Return the type and traits of each event since the last call."""
-        self.site.run_until_idle()
-        self.site.run(self.site.notices.run_until_idle())
-        received = [payload["reason_data"]["event"] for _, payload in self.webhook.told]
-        self.webhook.told.clear()
+        self.harness.run_until_idle()
+        self.harness.run(self.harness.notices.run_until_idle())
+        received = [payload["reason_data"]["event"] for _, payload in self.webhook.received]
+        self.webhook.received.clear()
         return [
             (event["event_type"], {name: value for name, _, value in event["traits"]})
             for event in received
@@ -294,15 +296,15 @@ class Listener:
 @pytest.fixture
 def listener(tmp_path: Path) -> Iterator[Listener]:
     with (
-        contextlib.closing(TelemetryHarness(tmp_path)) as site,
-        contextlib.closing(Webhook(site.loop)) as webhook,
+        contextlib.closing(TelemetryHarness(tmp_path)) as harness,
+        contextlib.closing(Webhook(harness.loop)) as webhook,
     ):
-        yield Listener(site, webhook)
+        yield Listener(harness, webhook)
 
 
 def test_every_server_action_emits_an_end_event(listener: Listener) -> None:
-    site = listener.site
-    name = site.boot()["id"]
+    harness = listener.harness
+    name = harness.boot()["id"]
     assert listener.types(SERVER_EVENT_PREFIX) == ["create.end"]
     steps: list[tuple[str, Any, str]] = [
         ("reboot", {"type": "HARD"}, "reboot"),
@@ -319,12 +321,12 @@ def test_every_server_action_emits_an_end_event(listener: Listener) -> None:
         ("forceDelete", None, "delete"),
     ]
     for action, body, event_name in steps:
-        assert site.act(name, action, body, who="demo:admin").status < 300, action
+        assert harness.act(name, action, body, who="demo:admin").status < 300, action
         assert listener.types(SERVER_EVENT_PREFIX) == [f"{event_name}.end"], action
 
 
 def test_volume_attach_and_detach_emit_events(listener: Listener) -> None:
-    path = f"/compute/v2.1/servers/{listener.site.boot()['id']}/os-volume_attachments"
+    path = f"/compute/v2.1/servers/{listener.harness.boot()['id']}/os-volume_attachments"
     name = listener.request("POST", "/volume/v3/volumes", {"volume": {"size": 1}})["volume"]["id"]
     listener.events()
     listener.request("POST", path, {"volumeAttachment": {"volumeId": name}})
@@ -334,8 +336,8 @@ def test_volume_attach_and_detach_emit_events(listener: Listener) -> None:
 
 
 def test_server_without_a_host_emits_error_events(listener: Listener) -> None:
-    listener.site.env.advance(600)  # Let the heartbeats of all hosts expire.
-    listener.site.begin()
+    listener.harness.env.advance(600)  # Let the heartbeats of all hosts expire.
+    listener.harness.begin()
     states = {name: traits["state"] for name, traits in listener.events()}
     assert states == {
         f"{SERVER_EVENT_PREFIX}update": "error",
@@ -355,18 +357,18 @@ def test_server_without_a_host_emits_error_events(listener: Listener) -> None:
 def test_failed_action_emits_the_matching_error_event(
     listener: Listener, action: str, body: Any, told: str
 ) -> None:
-    site = listener.site
-    server = site.boot()
+    harness = listener.harness
+    server = harness.boot()
     listener.events()
     if action == "evacuate":
         dead = server["OS-EXT-SRV-ATTR:host"]
-        site.apis[dead].down = True
-        site.env.advance(20)
-        site.report(next(host for host in site.fakes if host != dead))
+        harness.apis[dead].down = True
+        harness.env.advance(20)
+        harness.report(next(host for host in harness.fakes if host != dead))
     path = f"/compute/v2.1/servers/{server['id']}/action"
     listener.request("POST", path, {action: body}, who="demo:admin", version="2.90")
     too_late = {"attempts": 1, "deadline_us": 0}
-    site.volumes.do(lambda db: rows.update_where(db, JOBS.table, too_late, sa.true()))
+    harness.volumes.transact(lambda db: rows.update_where(db, JOBS.table, too_late, sa.true()))
     assert listener.types(SERVER_EVENT_PREFIX) == [f"{told}.error"]
 
 
@@ -380,7 +382,7 @@ def test_image_emits_one_activate_event_for_any_data_source(listener: Listener) 
         listener.request("POST", f"{path}/actions/{action}")
     listener.request("DELETE", path)
     assert listener.types("image.") == ["delete"]
-    listener.site.act(listener.site.boot()["id"], "createImage", {"name": "copy"})
+    listener.harness.act(listener.harness.boot()["id"], "createImage", {"name": "copy"})
     assert listener.types("image.") == ["activate", "create"]
     name = listener.request("POST", "/volume/v3/volumes", {"volume": {"size": 1}})["volume"]["id"]
     listener.events()
@@ -451,18 +453,18 @@ def test_event_storm_is_bounded_and_the_loss_is_recorded(
     listener: Listener,
 ) -> None:
     """The loss is recorded once per minute, so a later storm also appears in the history."""
-    site = listener.site
+    harness = listener.harness
 
     async def storm() -> None:
-        async with site.database.write() as db:
+        async with harness.database.write() as db:
             for _ in range(notifier.PENDING_MAX + 3):
                 alarms = await rows.fetch_all(db, sa.select(events.TABLE))
                 await events.fire_matching_alarms(
-                    db, site.meterd, alarms, EVENT, site.meterd.now_us()
+                    db, harness.meterd, alarms, EVENT, harness.meterd.now_us()
                 )
 
     for count in (1, 2):
-        site.env.advance(61 - site.meterd.now_us() / 1e6 % 60)
-        site.run(storm())
+        harness.env.advance(61 - harness.meterd.now_us() / 1e6 % 60)
+        harness.run(storm())
         assert len(listener.events()) == notifier.PENDING_MAX
         assert failed_actions(listener) == [listener.webhook.url] * count

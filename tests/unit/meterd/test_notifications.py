@@ -22,23 +22,23 @@ from tests.unit.meterd.alarm_actions import HIGH, LOW, failed_actions
 
 
 @pytest.fixture
-def webhook(site: TelemetryHarness) -> Iterator[Webhook]:
+def webhook(harness: TelemetryHarness) -> Iterator[Webhook]:
     """A webhook server that records the notifications it receives."""
-    server = Webhook(site.loop)
+    server = Webhook(harness.loop)
     yield server
     server.close()
 
 
 def test_webhook_is_notified_of_a_state_change(
-    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
+    harness: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """The notification is sent once, with Aodh's payload."""
     url = f"{webhook.url}/up?a=b"
-    alarm = site.create_alarm(metric_alarm(alarm_actions=[url], severity="critical"))
+    alarm = harness.create_alarm(metric_alarm(alarm_actions=[url], severity="critical"))
     metrics.values = HIGH
-    site.evaluate_alarms()
-    site.evaluate_alarms()
-    ((path, payload),) = webhook.told
+    harness.evaluate_alarms()
+    harness.evaluate_alarms()
+    ((path, payload),) = webhook.received
     reason = "Transition to alarm due to 2 samples outside threshold, most recent: 70.0"
     data = {"type": "threshold", "disposition": "outside", "count": 2, "most_recent": 70.0}
     assert path == "/up?a=b"
@@ -54,13 +54,13 @@ def test_webhook_is_notified_of_a_state_change(
 
 
 def test_repeating_alarm_notifies_every_minute(
-    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
+    harness: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
-    site.create_alarm(metric_alarm(alarm_actions=[webhook.url], repeat_actions=True))
+    harness.create_alarm(metric_alarm(alarm_actions=[webhook.url], repeat_actions=True))
     metrics.values = HIGH
     for _ in range(3):
-        site.evaluate_alarms()
-    assert [payload["previous"] for _, payload in webhook.told] == [
+        harness.evaluate_alarms()
+    assert [payload["previous"] for _, payload in webhook.received] == [
         "insufficient data",
         "alarm",
         "alarm",
@@ -68,61 +68,61 @@ def test_repeating_alarm_notifies_every_minute(
 
 
 def test_only_the_failed_webhook_is_retried(
-    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
+    harness: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     urls = [f"{webhook.url}/a", f"{webhook.url}/b"]
-    site.create_alarm(metric_alarm(alarm_actions=urls))
+    harness.create_alarm(metric_alarm(alarm_actions=urls))
     metrics.values, webhook.statuses = HIGH, [503, 200]
-    site.evaluate_alarms()
-    site.evaluate_alarms()
-    assert [path for path, _ in webhook.told] == ["/a", "/b", "/a"]
+    harness.evaluate_alarms()
+    harness.evaluate_alarms()
+    assert [path for path, _ in webhook.received] == ["/a", "/b", "/a"]
 
 
 def test_undeliverable_notification_is_eventually_abandoned(
-    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
+    harness: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """No repeat notifications are queued while the first one is being retried."""
-    alarm = site.create_alarm(metric_alarm(alarm_actions=[webhook.url], repeat_actions=True))
+    alarm = harness.create_alarm(metric_alarm(alarm_actions=[webhook.url], repeat_actions=True))
     metrics.values, webhook.statuses = HIGH, [503] * 100
     for _ in range(5):
-        site.evaluate_alarms()
-    assert {payload["previous"] for _, payload in webhook.told} == {"insufficient data"}
+        harness.evaluate_alarms()
+    assert {payload["previous"] for _, payload in webhook.received} == {"insufficient data"}
     for _ in range(10):
-        site.evaluate_alarms()
-    assert webhook.told[-1][1]["previous"] == "alarm"
-    assert [failure["action"] for failure in failed_actions(site, alarm)] == [webhook.url]
+        harness.evaluate_alarms()
+    assert webhook.received[-1][1]["previous"] == "alarm"
+    assert [failure["action"] for failure in failed_actions(harness, alarm)] == [webhook.url]
 
 
 def test_notifications_are_delivered_in_order(
-    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
+    harness: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """Each notification waits until the previous one has been delivered."""
     urls = [webhook.url]
-    site.create_alarm(metric_alarm(alarm_actions=urls, ok_actions=urls))
+    harness.create_alarm(metric_alarm(alarm_actions=urls, ok_actions=urls))
     webhook.statuses = [503]
     for values in (HIGH, LOW):
         metrics.values = values
-        site.evaluate_alarms()
-    site.evaluate_alarms()
-    assert [payload["current"] for _, payload in webhook.told] == ["alarm", "alarm", "ok"]
+        harness.evaluate_alarms()
+    harness.evaluate_alarms()
+    assert [payload["current"] for _, payload in webhook.received] == ["alarm", "alarm", "ok"]
 
 
 def test_webhook_redirects_are_not_followed(
-    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
+    harness: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """A redirect counts as a final response, so it is neither followed nor retried."""
-    alarm = site.create_alarm(metric_alarm(alarm_actions=[webhook.url]))
+    alarm = harness.create_alarm(metric_alarm(alarm_actions=[webhook.url]))
     metrics.values, webhook.statuses = HIGH, [302]
-    site.evaluate_alarms()
-    site.evaluate_alarms()
-    assert len(webhook.told) == 1
-    assert failed_actions(site, alarm) == [
+    harness.evaluate_alarms()
+    harness.evaluate_alarms()
+    assert len(webhook.received) == 1
+    assert failed_actions(harness, alarm) == [
         {"action": webhook.url, "reason": "the target returned HTTP 302"}
     ]
 
 
 def test_host_name_resolving_to_a_private_address_is_blocked(
-    site: TelemetryHarness,
+    harness: TelemetryHarness,
     metrics: WatchedMetrics,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -133,42 +133,42 @@ def test_host_name_resolving_to_a_private_address_is_blocked(
         del host
         return [(2, 1, 6, "", ("10.0.0.1", port))]
 
-    alarm = site.create_alarm(metric_alarm(alarm_actions=["http://no.where/"]))
-    monkeypatch.setattr(site.loop, "getaddrinfo", getaddrinfo, raising=False)
+    alarm = harness.create_alarm(metric_alarm(alarm_actions=["http://no.where/"]))
+    monkeypatch.setattr(harness.loop, "getaddrinfo", getaddrinfo, raising=False)
     metrics.values = HIGH
     with caplog.at_level(logging.WARNING):
-        site.evaluate_alarms()
+        harness.evaluate_alarms()
     assert "10.0.0.1 is not public" in caplog.text
-    assert failed_actions(site, alarm) == [{"action": "http://no.where/", "reason": NOT_ALLOWED}]
+    assert failed_actions(harness, alarm) == [{"action": "http://no.where/", "reason": NOT_ALLOWED}]
 
 
 def test_webhook_allow_list_changes_apply_without_a_restart(
-    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
+    harness: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """After a network is forbidden again, a repeating alarm records one failure."""
     definition = metric_alarm(alarm_actions=[webhook.url], repeat_actions=True)
-    site.choose("")
-    assert site.alarming("POST", "/v2/alarms", definition).status == 400
-    site.choose("webhooks: {allow: [127.0.0.0/8]}")
-    alarm = site.create_alarm(definition)
+    harness.write_settings("")
+    assert harness.alarming("POST", "/v2/alarms", definition).status == 400
+    harness.write_settings("webhooks: {allow: [127.0.0.0/8]}")
+    alarm = harness.create_alarm(definition)
     metrics.values = HIGH
-    site.evaluate_alarms()
-    assert (len(webhook.told), failed_actions(site, alarm)) == (1, [])
-    site.choose("webhooks: {allow: [10.0.0.0/8]}")
+    harness.evaluate_alarms()
+    assert (len(webhook.received), failed_actions(harness, alarm)) == (1, [])
+    harness.write_settings("webhooks: {allow: [10.0.0.0/8]}")
     for _ in range(3):
-        site.evaluate_alarms()
-    assert (len(webhook.told), len(failed_actions(site, alarm))) == (1, 1)
+        harness.evaluate_alarms()
+    assert (len(webhook.received), len(failed_actions(harness, alarm))) == (1, 1)
 
 
 def test_alarm_notifies_on_losing_and_regaining_its_data(
-    site: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
+    harness: TelemetryHarness, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """Each transition is sent once, however long the outage.
 
     The alarm is sent again because the state in between is unknown.
     """
     urls = [webhook.url]
-    site.create_alarm(metric_alarm(alarm_actions=urls, insufficient_data_actions=urls))
+    harness.create_alarm(metric_alarm(alarm_actions=urls, insufficient_data_actions=urls))
     metrics.values = HIGH
     for failure in (
         None,
@@ -178,8 +178,8 @@ def test_alarm_notifies_on_losing_and_regaining_its_data(
         None,
     ):
         metrics.failure = failure
-        site.evaluate_alarms()
-    assert [payload["current"] for _, payload in webhook.told] == [
+        harness.evaluate_alarms()
+    assert [payload["current"] for _, payload in webhook.received] == [
         "alarm",
         "insufficient data",
         "alarm",
@@ -187,13 +187,13 @@ def test_alarm_notifies_on_losing_and_regaining_its_data(
 
 
 def test_log_action_writes_a_log_line(
-    site: TelemetryHarness, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
+    harness: TelemetryHarness, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
 ) -> None:
     rule = {"metrics": [metrics.add_metric("admin")]}
-    site.create_alarm(metric_alarm(rule, alarm_actions=["log://"]), who="admin")
+    harness.create_alarm(metric_alarm(rule, alarm_actions=["log://"]), who="admin")
     metrics.values = HIGH
     with caplog.at_level(logging.INFO):
-        site.evaluate_alarms()
+        harness.evaluate_alarms()
     assert "from insufficient data to alarm: Transition to alarm" in caplog.text
 
 
@@ -215,28 +215,28 @@ def group_template(**alarms: Any) -> dict[str, Any]:
     )
 
 
-def trust_signal_url(site: TelemetryHarness, name: str) -> str:
+def trust_signal_url(harness: TelemetryHarness, name: str) -> str:
     """Return the authenticated `trust+http` signal URL of a scaling policy."""
-    path = f"/orchestration/v1/{PROJECTS['demo']}{site.path()}/resources/{name}/signal"
+    path = f"/orchestration/v1/{PROJECTS['demo']}{harness.path()}/resources/{name}/signal"
     return f"trust+http://cloud.test:5000{path}"
 
 
 def test_scaling_policy_is_signalled_as_the_alarms_owner(
-    site: TelemetryHarness, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
+    harness: TelemetryHarness, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Signals are rejected once the owner has left the project."""
-    site.make(group_template())
-    alarm = site.create_alarm(metric_alarm(alarm_actions=[trust_signal_url(site, "up")]))
+    harness.create(group_template())
+    alarm = harness.create_alarm(metric_alarm(alarm_actions=[trust_signal_url(harness, "up")]))
     metrics.values = HIGH
-    site.evaluate_alarms()
-    assert site.made()["stack_status"] == "UPDATE_COMPLETE"
-    assert site.told() == {"size": 2}
-    site.left.add(alarm["user_id"])
-    site.alarming("PUT", f"/v2/alarms/{alarm['alarm_id']}/state", "ok")
-    site.evaluate_alarms()
-    site.left.clear()
+    harness.evaluate_alarms()
+    assert harness.wait_for_stack()["stack_status"] == "UPDATE_COMPLETE"
+    assert harness.outputs() == {"size": 2}
+    harness.users_without_roles.add(alarm["user_id"])
+    harness.alarming("PUT", f"/v2/alarms/{alarm['alarm_id']}/state", "ok")
+    harness.evaluate_alarms()
+    harness.users_without_roles.clear()
     assert "no longer has write access" in caplog.text
-    assert site.told() == {"size": 2}
+    assert harness.outputs() == {"size": 2}
 
 
 def alarm_resource(policy: str, comparison: str) -> dict[str, Any]:
@@ -251,17 +251,19 @@ def alarm_resource(policy: str, comparison: str) -> dict[str, Any]:
 
 
 def test_stack_scales_up_and_down_with_its_load(
-    site: TelemetryHarness, metrics: WatchedMetrics
+    harness: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     """One template runs real servers on fake hosts. Deleting the stack deletes the alarms."""
-    site.make(group_template(high=alarm_resource("up", "gt"), low=alarm_resource("down", "lt")))
-    assert site.told() == {"size": 1}
-    metrics.add_server("web", site.row()["id"])
+    harness.create(
+        group_template(high=alarm_resource("up", "gt"), low=alarm_resource("down", "lt"))
+    )
+    assert harness.outputs() == {"size": 1}
+    metrics.add_server("web", harness.row()["id"])
     for values, size in ((HIGH, 2), (HIGH, 3), (HIGH, 3), (LOW, 2), (LOW, 1)):
         metrics.values = list(accumulate(values, initial=0))
-        site.evaluate_alarms()
-        assert site.made()["stack_status"] in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
-        assert site.told() == {"size": size}
-    assert metrics.asked[-1][2]["search"] == {"=": {"server_group": site.row()["id"]}}
-    assert site.delete() == "DELETE_COMPLETE"
-    assert site.alarming("GET", "/v2/alarms").body == []
+        harness.evaluate_alarms()
+        assert harness.wait_for_stack()["stack_status"] in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
+        assert harness.outputs() == {"size": size}
+    assert metrics.requests[-1][2]["search"] == {"=": {"server_group": harness.row()["id"]}}
+    assert harness.delete() == "DELETE_COMPLETE"
+    assert harness.alarming("GET", "/v2/alarms").body == []

@@ -21,44 +21,44 @@ OTHER_PROJECT = "f" * 32
 
 
 @pytest.fixture
-def queues(site: TelemetryHarness) -> Iterator[InternalQueues]:
+def queues(harness: TelemetryHarness) -> Iterator[InternalQueues]:
     async def start() -> InternalQueues:
-        return InternalQueues(site.env)
+        return InternalQueues(harness.env)
 
-    client = site.run(start())
-    object.__setattr__(site.meterd, "queues", client)
+    client = harness.run(start())
+    object.__setattr__(harness.meterd, "queues", client)
     yield client
-    object.__setattr__(site.meterd, "queues", None)
+    object.__setattr__(harness.meterd, "queues", None)
 
 
-def test_actions_post_into_the_alarms_project(site, metrics, queues) -> None:
+def test_actions_post_into_the_alarms_project(harness, metrics, queues) -> None:
     """Posts are retried, subscribe only once, and stop when the owner leaves the project."""
     urls = [
         "trust+zaqar://?queue_name=alarms",
         "zaqar://?topic=t&subscriber=http://a.test/&ttl=900",
     ]
-    alarm = site.create_alarm(metric_alarm(alarm_actions=urls, ok_actions=urls))
+    alarm = harness.create_alarm(metric_alarm(alarm_actions=urls, ok_actions=urls))
     project_id, topic_queue = alarm["project_id"], f"{alarm['alarm_id']}-t"
     for metrics.values, queues.is_down in ((HIGH, True), (HIGH, False), (LOW, False)):
-        site.evaluate_alarms()
-    site.left.add(alarm["user_id"])
+        harness.evaluate_alarms()
+    harness.users_without_roles.add(alarm["user_id"])
     metrics.values = HIGH
-    site.evaluate_alarms()
+    harness.evaluate_alarms()
     for name in ("alarms", topic_queue):
-        payloads = site.run(queues.drain(project_id, name))
+        payloads = harness.run(queues.drain(project_id, name))
         assert [payload["current"] for payload in payloads] == ["alarm", "ok"]
     source, project = subscriptions.queue_source(topic_queue), queues.service.project(project_id)
-    (subscription,) = site.run(project.run(lambda t: list(subscriptions.listing(t, source))))
+    (subscription,) = harness.run(project.run(lambda t: list(subscriptions.listing(t, source))))
     # The harness makes the clock jump, which postpones the start of a lifetime.
     assert 900_000 <= subscription.expires_ms - subscription.created_ms < 1_200_000
-    assert len(failed_actions(site, alarm)) == 2
+    assert len(failed_actions(harness, alarm)) == 2
 
 
-def test_only_a_valid_signed_url_reaches_another_project(site, metrics, queues) -> None:
+def test_only_a_valid_signed_url_reaches_another_project(harness, metrics, queues) -> None:
     def signed(method: str, **changes: str) -> str:
         grant = Grant(("/v2/queues/q/messages",), (method,), OTHER_PROJECT, "2100-01-01T00:00:00")
         issuer = Issuer(OTHER_PROJECT, "creator").encode()
-        signature = site.run(
+        signature = harness.run(
             queues.run(
                 OTHER_PROJECT, lambda t: grant.signature(t, metadata.ensure_queue(t, "q"), issuer)
             )
@@ -68,18 +68,18 @@ def test_only_a_valid_signed_url_reaches_another_project(site, metrics, queues) 
         return f"zaqar://?{urlencode(options | changes)}"
 
     invalid = [signed("GET"), signed("GET", methods="POST"), signed("POST", queue_name="r")]
-    alarm = site.create_alarm(metric_alarm(alarm_actions=[signed("POST"), *invalid]))
+    alarm = harness.create_alarm(metric_alarm(alarm_actions=[signed("POST"), *invalid]))
     metrics.values = HIGH
-    site.evaluate_alarms()
-    (payload,) = site.run(queues.drain(OTHER_PROJECT, "q"))
+    harness.evaluate_alarms()
+    (payload,) = harness.run(queues.drain(OTHER_PROJECT, "q"))
     assert payload["alarm_id"] == alarm["alarm_id"]
-    assert {failure["action"] for failure in failed_actions(site, alarm)} == set(invalid)
+    assert {failure["action"] for failure in failed_actions(harness, alarm)} == set(invalid)
     for path in (f"/v2/alarms/{alarm['alarm_id']}", f"/v2/alarms/{alarm['alarm_id']}/history"):
-        text = site.alarming("GET", path, who="demo:reader").raw.decode()
+        text = harness.alarming("GET", path, who="demo:reader").raw.decode()
         assert 0 < text.count("signature=") == text.count("signature=******&")
 
 
-def test_invalid_actions_are_rejected(site, queues) -> None:
+def test_invalid_actions_are_rejected(harness, queues) -> None:
     for url, reason in {
         "zaqar://": "missing: topic",
         "zaqar://?queue_name=q": "missing: project_id",
@@ -89,16 +89,16 @@ def test_invalid_actions_are_rejected(site, queues) -> None:
         f"trust+zaqar://?queue_name=q&project_id={OTHER_PROJECT}": "unknown",
         "trust+zaqar://?queue_name=~hidden": "queue_name must be",
     }.items():
-        reply = site.alarming("POST", "/v2/alarms", metric_alarm(alarm_actions=[url]))
+        reply = harness.alarming("POST", "/v2/alarms", metric_alarm(alarm_actions=[url]))
         assert (reply.status, reason in str(reply.body)) == (400, True), url
 
 
-def test_alarm_queues_of_a_stack_become_actions_and_are_not_drift(site, queues) -> None:
+def test_alarm_queues_of_a_stack_become_actions_and_are_not_drift(harness, queues) -> None:
     hook = "https://example.com/hook"
     alarm = resource("OS::Aodh::EventAlarm", alarm_actions=[hook], alarm_queues=["jobs"])
-    assert site.make(template_of(alarm=alarm))["stack_status"] == "CREATE_COMPLETE"
-    (created,) = site.alarming("GET", "/v2/alarms").body
+    assert harness.create(template_of(alarm=alarm))["stack_status"] == "CREATE_COMPLETE"
+    (created,) = harness.alarming("GET", "/v2/alarms").body
     assert created["alarm_actions"] == [hook, "trust+zaqar://?queue_name=jobs"]
-    site.change(template_of(alarm=alarm), converge=True)
-    assert site.resources()["alarm"]["resource_status"] == "CREATE_COMPLETE"
-    assert site.delete() == "DELETE_COMPLETE"
+    harness.change(template_of(alarm=alarm), converge=True)
+    assert harness.resources()["alarm"]["resource_status"] == "CREATE_COMPLETE"
+    assert harness.delete() == "DELETE_COMPLETE"

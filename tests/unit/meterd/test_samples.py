@@ -25,10 +25,10 @@ PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-telemetry.md"
 
 
 @pytest.fixture(scope="module")
-def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
+def private_harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
     """A harness with volumes whose size grows every minute."""
-    with contextlib.closing(TelemetryHarness(tmp_path_factory.mktemp("samples"))) as site:
-        registry = ResourceRegistry(site.meterd)
+    with contextlib.closing(TelemetryHarness(tmp_path_factory.mktemp("samples"))) as harness:
+        registry = ResourceRegistry(harness.meterd)
         for name, (project, sizes) in SIZES.items():
             volume = MeteredResource(
                 "volume", name, PROJECTS[project], project, START_US, {"display_name": name * 2}
@@ -37,8 +37,8 @@ def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TelemetryHarness]:
                 sample = ResourceSample(
                     volume, START_US + number * MINUTE_US, {"volume.size": size}
                 )
-                site.run(registry.write([sample]))
-        yield site
+                harness.run(registry.write([sample]))
+        yield harness
 
 
 def minute(number: int) -> str:
@@ -47,7 +47,7 @@ def minute(number: int) -> str:
 
 
 def get_metering(
-    site: TelemetryHarness, path: str, *q: tuple[str, str, str], who: str = "demo", **more: Any
+    harness: TelemetryHarness, path: str, *q: tuple[str, str, str], who: str = "demo", **more: Any
 ) -> Reply:
     """Send a GET request with conditions given as (field, operator, value)."""
     pairs = [
@@ -56,26 +56,33 @@ def get_metering(
         for pair in zip(("q.field", "q.op", "q.value"), condition, strict=True)
     ]
     query = urlencode([*pairs, *more.items()], doseq=True)
-    return site.call("GET", f"/v2/{path}?{query}", who=who, prefix="/metering")
+    return harness.call("GET", f"/v2/{path}?{query}", who=who, prefix="/metering")
 
 
-def test_resources_link_to_their_meters(own: TelemetryHarness) -> None:
-    (resource,) = get_metering(own, "resources", ("metadata.display_name", "eq", "bb")).body
-    assert resource == get_metering(own, "resources/b").body
+def test_resources_link_to_their_meters(private_harness: TelemetryHarness) -> None:
+    (resource,) = get_metering(
+        private_harness, "resources", ("metadata.display_name", "eq", "bb")
+    ).body
+    assert resource == get_metering(private_harness, "resources/b").body
     assert [link["rel"] for link in resource["links"]] == ["self", "volume.size"]
     path = resource["links"][1]["href"].partition("/metering")[2]
-    samples = own.call("GET", path, prefix="/metering").body
+    samples = private_harness.call("GET", path, prefix="/metering").body
     assert [(sample["counter_volume"], sample["counter_unit"]) for sample in samples] == [
         (20, "GiB"),
         (10, "GiB"),
     ]
-    assert len(get_metering(own, "resources", meter_links=0, limit=1).body[0]["links"]) == 1
-    assert get_metering(own, "resources", ("timestamp", "lt", minute(0))).body == []
+    assert (
+        len(get_metering(private_harness, "resources", meter_links=0, limit=1).body[0]["links"])
+        == 1
+    )
+    assert get_metering(private_harness, "resources", ("timestamp", "lt", minute(0))).body == []
 
 
-def test_meters_are_listed_by_resource_or_by_name(own: TelemetryHarness) -> None:
-    assert sorted(meter["resource_id"] for meter in get_metering(own, "meters").body) == ["a", "b"]
-    (unique_meter,) = get_metering(own, "meters", unique=True).body
+def test_meters_are_listed_by_resource_or_by_name(private_harness: TelemetryHarness) -> None:
+    assert sorted(
+        meter["resource_id"] for meter in get_metering(private_harness, "meters").body
+    ) == ["a", "b"]
+    (unique_meter,) = get_metering(private_harness, "meters", unique=True).body
     assert (unique_meter["name"], unique_meter["type"], unique_meter["resource_id"]) == (
         "volume.size",
         "gauge",
@@ -83,31 +90,33 @@ def test_meters_are_listed_by_resource_or_by_name(own: TelemetryHarness) -> None
     )
 
 
-def test_samples_are_listed_newest_first_and_have_ids(own: TelemetryHarness) -> None:
-    assert [sample["volume"] for sample in get_metering(own, "samples", limit=2).body] == [8, 4]
+def test_samples_are_listed_newest_first_and_have_ids(private_harness: TelemetryHarness) -> None:
+    assert [
+        sample["volume"] for sample in get_metering(private_harness, "samples", limit=2).body
+    ] == [8, 4]
     samples = get_metering(
-        own, "samples", ("timestamp", "gt", minute(0)), ("timestamp", "le", minute(1))
+        private_harness, "samples", ("timestamp", "gt", minute(0)), ("timestamp", "le", minute(1))
     ).body
     assert sorted(sample["volume"] for sample in samples) == [2, 20]
-    assert get_metering(own, f"samples/{samples[0]['id']}").body == samples[0]
-    assert get_metering(own, f"samples/{samples[0]['id']}", who="other").status == 404
-    assert get_metering(own, f"samples/{samples[0]['id'][:-1]}1").status == 404
+    assert get_metering(private_harness, f"samples/{samples[0]['id']}").body == samples[0]
+    assert get_metering(private_harness, f"samples/{samples[0]['id']}", who="other").status == 404
+    assert get_metering(private_harness, f"samples/{samples[0]['id'][:-1]}1").status == 404
 
 
-def test_statistics_cover_all_samples(own: TelemetryHarness) -> None:
+def test_statistics_cover_all_samples(private_harness: TelemetryHarness) -> None:
     path, sizes = "meters/volume.size/statistics", (1, 2, 4, 8, 10, 20)
-    (totals,) = get_metering(own, path).body
+    (totals,) = get_metering(private_harness, path).body
     assert [totals[name] for name in ("count", "sum", "min", "max", "avg")] == [6, 45, 1, 20, 7.5]
     assert (totals["duration"], totals["period_end"], totals["groupby"]) == (180, minute(3), None)
-    (totals,) = get_metering(own, path, **{"aggregate.func": "stddev"}).body  # type: ignore[arg-type]
+    (totals,) = get_metering(private_harness, path, **{"aggregate.func": "stddev"}).body  # type: ignore[arg-type]
     assert totals["aggregate"] == {"stddev": pytest.approx(statistics.pstdev(sizes))}
-    periods = get_metering(own, path, period=120, groupby="resource_id").body
+    periods = get_metering(private_harness, path, period=120, groupby="resource_id").body
     sums = sorted(
         (period["groupby"]["resource_id"], period["period_start"], period["sum"])
         for period in periods
     )
     assert sums == [("a", minute(0), 3), ("a", minute(2), 12), ("b", minute(0), 30)]
-    periods = get_metering(own, path, ("timestamp", "ge", minute(-1)), period=120).body
+    periods = get_metering(private_harness, path, ("timestamp", "ge", minute(-1)), period=120).body
     assert [period["sum"] for period in periods] == [11, 26, 8]
 
 
@@ -115,17 +124,20 @@ def test_statistics_cover_all_samples(own: TelemetryHarness) -> None:
     "path",
     ["resources", "meters", "samples", "meters/volume.size", "meters/volume.size/statistics"],
 )
-def test_samples_of_other_projects_are_hidden(own: TelemetryHarness, path: str) -> None:
+def test_samples_of_other_projects_are_hidden(private_harness: TelemetryHarness, path: str) -> None:
     """Administrators can see all projects."""
     foreign_resource = "resource_id", "eq", "c"
     counts = [
-        len(get_metering(own, path, foreign_resource, who=caller).body)
+        len(get_metering(private_harness, path, foreign_resource, who=caller).body)
         for caller in ("demo", "other", "admin")
     ]
     assert counts == [0, 1, 1]
-    assert get_metering(own, path, who="demo:reader").body == get_metering(own, path).body
-    assert get_metering(own, path, ("project", "eq", PROJECTS["other"])).status == 401
-    assert get_metering(own, "resources/c").status == 404
+    assert (
+        get_metering(private_harness, path, who="demo:reader").body
+        == get_metering(private_harness, path).body
+    )
+    assert get_metering(private_harness, path, ("project", "eq", PROJECTS["other"])).status == 401
+    assert get_metering(private_harness, "resources/c").status == 404
 
 
 @pytest.mark.parametrize(
@@ -148,18 +160,20 @@ def test_samples_of_other_projects_are_hidden(own: TelemetryHarness, path: str) 
     ],
 )
 def test_invalid_or_unsupported_queries_are_rejected(
-    own: TelemetryHarness, query: str, status: int
+    private_harness: TelemetryHarness, query: str, status: int
 ) -> None:
-    reply = own.call("GET", f"/v2/{query}", prefix="/metering")
+    reply = private_harness.call("GET", f"/v2/{query}", prefix="/metering")
     assert reply.status == status, reply
     assert reply.body == [] or "faultstring" in reply.body["error_message"]
 
 
-def test_page_lists_every_operation_and_all_are_read_only(own: TelemetryHarness) -> None:
+def test_page_lists_every_operation_and_all_are_read_only(
+    private_harness: TelemetryHarness,
+) -> None:
     listed = re.findall(r"^\| `([A-Z]+ /[^`]*)` \|", PAGE.read_text(), re.MULTILINE)
-    routes = [f"{route.method} {route.path}" for route in Samples(own.meterd).routes()]
+    routes = [f"{route.method} {route.path}" for route in Samples(private_harness.meterd).routes()]
     assert sorted(listed) == sorted(routes)
     assert [operation for operation in routes if not operation.startswith("GET")] == [
         "POST /v2/meters/{name}"
     ]
-    assert own.call("POST", "/v2/meters/cpu", [{}], prefix="/metering").status == 501
+    assert private_harness.call("POST", "/v2/meters/cpu", [{}], prefix="/metering").status == 501

@@ -27,32 +27,34 @@ UP = {"__name__": "up", "job": "web"}
 FORM = "application/x-www-form-urlencoded"
 
 
-def test_project_sees_only_its_own_series(site: TelemetryHarness) -> None:
-    assert remote_write_samples(site, UP, 1).status == 204
-    assert get_prometheus(site, "query", query="up")["result"][0]["metric"] == UP
+def test_project_sees_only_its_own_series(harness: TelemetryHarness) -> None:
+    assert remote_write_samples(harness, UP, 1).status == 204
+    assert get_prometheus(harness, "query", query="up")["result"][0]["metric"] == UP
     for query in ("up", '{__name__=~".+"}', 'up or {job="web"}', "absent(up) == 0"):
-        assert get_prometheus(site, "query", who="other", query=query)["result"] == []
-    assert get_prometheus(site, "labels", who="other") == []
-    assert get_prometheus(site, "label/job/values", who="other") == []
-    assert get_prometheus(site, "series", who="other", **{"match[]": "up"}) == []
-    assert remote_write_samples(site, UP, 7, 8, who="admin").status == 204
+        assert get_prometheus(harness, "query", who="other", query=query)["result"] == []
+    assert get_prometheus(harness, "labels", who="other") == []
+    assert get_prometheus(harness, "label/job/values", who="other") == []
+    assert get_prometheus(harness, "series", who="other", **{"match[]": "up"}) == []
+    assert remote_write_samples(harness, UP, 7, 8, who="admin").status == 204
     for query in ("up", "max_over_time(up[5m])"):
-        (result,) = get_prometheus(site, "query", who="admin", query=query)["result"]
+        (result,) = get_prometheus(harness, "query", who="admin", query=query)["result"]
         assert result["value"][1] == "8"
 
 
-def test_readers_cannot_write_series(site: TelemetryHarness) -> None:
-    assert remote_write_samples(site, {"__name__": "unsent"}, 1, who="demo:reader").status == 403
-    assert get_prometheus(site, "query", who="demo:reader", query="unsent")["result"] == []
+def test_readers_cannot_write_series(harness: TelemetryHarness) -> None:
+    assert remote_write_samples(harness, {"__name__": "unsent"}, 1, who="demo:reader").status == 403
+    assert get_prometheus(harness, "query", who="demo:reader", query="unsent")["result"] == []
 
 
-def test_resent_samples_are_stored_once(site: TelemetryHarness) -> None:
-    now_ms = site.meterd.now_us() // 1000
+def test_resent_samples_are_stored_once(harness: TelemetryHarness) -> None:
+    now_ms = harness.meterd.now_us() // 1000
     raw = encode_series([({"__name__": "again"}, [(now_ms - 60_000, 1), (now_ms, 1)])])
     for _ in range(2):
-        assert site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus").status == 204
+        assert harness.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus").status == 204
     assert (
-        get_prometheus(site, "query", query="count_over_time(again[1h])")["result"][0]["value"][1]
+        get_prometheus(harness, "query", query="count_over_time(again[1h])")["result"][0]["value"][
+            1
+        ]
         == "2"
     )
 
@@ -68,8 +70,8 @@ def test_resent_samples_are_stored_once(site: TelemetryHarness) -> None:
         {"__name__": "ceilometer_cpu"},
     ],
 )
-def test_invalid_labels_are_rejected(site: TelemetryHarness, labels: dict[str, str]) -> None:
-    assert remote_write_samples(site, labels, 1).status == 400
+def test_invalid_labels_are_rejected(harness: TelemetryHarness, labels: dict[str, str]) -> None:
+    assert remote_write_samples(harness, labels, 1).status == 400
 
 
 @pytest.mark.parametrize(
@@ -83,55 +85,55 @@ def test_invalid_labels_are_rejected(site: TelemetryHarness, labels: dict[str, s
     ],
 )
 def test_invalid_series_does_not_block_others_in_the_request(
-    site: TelemetryHarness, labels: dict[str, str], ahead_s: int
+    harness: TelemetryHarness, labels: dict[str, str], ahead_s: int
 ) -> None:
     """Prometheus sends thousands of series per request and never resends a rejected one."""
-    now_ms = site.meterd.now_us() // 1000
+    now_ms = harness.meterd.now_us() // 1000
     sent = [(labels, [(now_ms + 1000 * ahead_s, 1)]), ({"__name__": "beside"}, [(now_ms, 2)])]
-    reply = site.call("POST", "/api/v1/write", raw=encode_series(sent), prefix="/prometheus")
+    reply = harness.call("POST", "/api/v1/write", raw=encode_series(sent), prefix="/prometheus")
     assert (reply.status, reply.body["errorType"]) == (400, "bad_data")
-    site.env.advance(1)
-    assert get_prometheus(site, "query", query="beside")["result"][0]["value"][1] == "2"
+    harness.env.advance(1)
+    assert get_prometheus(harness, "query", query="beside")["result"][0]["value"][1] == "2"
 
 
 def test_project_at_its_series_limit_can_write_existing_series(
-    site: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
+    harness: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert remote_write_samples(site, {"__name__": "first"}, 1).status == 204
+    assert remote_write_samples(harness, {"__name__": "first"}, 1).status == 204
     monkeypatch.setattr(series, "SERIES_MAX", 1)
-    site.env.advance(60)
-    now_ms = site.meterd.now_us() // 1000
+    harness.env.advance(60)
+    now_ms = harness.meterd.now_us() // 1000
     sent = [({"__name__": name}, [(now_ms, 2)]) for name in ("one_more", "first")]
-    reply = site.call("POST", "/api/v1/write", raw=encode_series(sent), prefix="/prometheus")
+    reply = harness.call("POST", "/api/v1/write", raw=encode_series(sent), prefix="/prometheus")
     assert reply.status == 400
-    assert get_prometheus(site, "query", query="first")["result"][0]["value"][1] == "2"
-    assert get_prometheus(site, "query", query="one_more")["result"] == []
+    assert get_prometheus(harness, "query", query="first")["result"][0]["value"][1] == "2"
+    assert get_prometheus(harness, "query", query="one_more")["result"] == []
 
 
 def test_inactive_series_are_purged(tmp_path: Path) -> None:
     """Short-lived programs would otherwise use up the project's series limit."""
-    site = TelemetryHarness(tmp_path)
+    harness = TelemetryHarness(tmp_path)
     for name in ("gone", "stays"):
-        assert remote_write_samples(site, {"__name__": name}, 1).status == 204
+        assert remote_write_samples(harness, {"__name__": name}, 1).status == 204
     for _ in range(32):
-        assert site.run(series.purge_expired(site.meterd)) == 0
-        site.env.advance(86_400)
-        assert remote_write_samples(site, {"__name__": "stays"}, 1).status == 204
-    site.env.advance(60)
-    assert site.run(series.purge_expired(site.meterd)) == 1
-    assert len(site.run(site.points.metric_ids())) == 1
-    assert get_prometheus(site, "series", **{"match[]": '{__name__=~".+"}'}) == [
+        assert harness.run(series.purge_expired(harness.meterd)) == 0
+        harness.env.advance(86_400)
+        assert remote_write_samples(harness, {"__name__": "stays"}, 1).status == 204
+    harness.env.advance(60)
+    assert harness.run(series.purge_expired(harness.meterd)) == 1
+    assert len(harness.run(harness.points.metric_ids())) == 1
+    assert get_prometheus(harness, "series", **{"match[]": '{__name__=~".+"}'}) == [
         {"__name__": "stays"}
     ]
-    assert remote_write_samples(site, {"__name__": "gone"}, 3).status == 204
-    assert get_prometheus(site, "query", query="gone")["result"][0]["value"][1] == "3"
-    site.close()
+    assert remote_write_samples(harness, {"__name__": "gone"}, 3).status == 204
+    assert get_prometheus(harness, "query", query="gone")["result"][0]["value"][1] == "3"
+    harness.close()
 
 
-def test_remote_write_v2_body_is_rejected(site: TelemetryHarness) -> None:
+def test_remote_write_v2_body_is_rejected(harness: TelemetryHarness) -> None:
     kind = "application/x-protobuf;proto=io.prometheus.write.v2.Request"
     raw = encode_series([(UP, [(1, 1)])])
-    reply = site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus", content_type=kind)
+    reply = harness.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus", content_type=kind)
     assert reply.status == 415
 
 
@@ -139,8 +141,8 @@ def test_remote_write_v2_body_is_rejected(site: TelemetryHarness) -> None:
     "body",
     [b"", b"\xff", b"\xff\xff\xff\xff\x7f", b"\x05hello", encode_series([(UP, [(1, 1)])])[:-3]],
 )
-def test_undecodable_body_is_rejected(site: TelemetryHarness, body: bytes) -> None:
-    reply = site.call("POST", "/api/v1/write", raw=body, prefix="/prometheus")
+def test_undecodable_body_is_rejected(harness: TelemetryHarness, body: bytes) -> None:
+    reply = harness.call("POST", "/api/v1/write", raw=body, prefix="/prometheus")
     assert (reply.status, reply.body["errorType"]) == (400, "bad_data")
 
 
@@ -164,50 +166,52 @@ def test_undecodable_body_is_rejected(site: TelemetryHarness, body: bytes) -> No
     ],
 )
 def test_invalid_query_returns_400_with_a_message(
-    site: TelemetryHarness, path: str, given: dict[str, Any]
+    harness: TelemetryHarness, path: str, given: dict[str, Any]
 ) -> None:
-    status, message = get_prometheus(site, path, **given)
+    status, message = get_prometheus(harness, path, **given)
     assert status == 400
     assert message
 
 
-def test_newer_protocol_is_not_treated_as_an_empty_request(site: TelemetryHarness) -> None:
+def test_newer_protocol_is_not_treated_as_an_empty_request(harness: TelemetryHarness) -> None:
     kind = "application/x-protobuf;proto=io.prometheus.write.v2.Request"
     raw = encode_series([(UP, [(1, 1)])])
-    reply = site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus", content_type=kind)
+    reply = harness.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus", content_type=kind)
     assert reply.status == 415
 
 
-def test_query_can_be_sent_as_a_form(site: TelemetryHarness) -> None:
+def test_query_can_be_sent_as_a_form(harness: TelemetryHarness) -> None:
     raw = urlencode({"query": "1 + 1"}).encode()
-    reply = site.call("POST", "/api/v1/query", raw=raw, prefix="/prometheus", content_type=FORM)
+    reply = harness.call("POST", "/api/v1/query", raw=raw, prefix="/prometheus", content_type=FORM)
     assert reply.body["data"]["result"][1] == "2"
 
 
-def test_cloud_metrics_are_named_as_in_ceilometers_exporter(site: TelemetryHarness) -> None:
+def test_cloud_metrics_are_named_as_in_ceilometers_exporter(harness: TelemetryHarness) -> None:
     resource = {
         "id": "11111111-2222-3333-4444-555555555555",
         "project_id": "d" * 32,
         "metrics": {"disk.root.size": {"archive_policy_name": "low", "unit": "GB"}},
     }
-    created = site.metric("POST", "/v1/resource/generic", resource, who="admin")
+    created = harness.metric("POST", "/v1/resource/generic", resource, who="admin")
     assert created.status == 201, created
     metric = created.body["metrics"]["disk.root.size"]
-    now = site.meterd.now_us() / 1_000_000
+    now = harness.meterd.now_us() / 1_000_000
     measures = [{"timestamp": now, "value": 4}]
-    assert site.metric("POST", f"/v1/metric/{metric}/measures", measures, who="admin").status == 202
-    (result,) = get_prometheus(site, "query", query='ceilometer_disk_root_size{unit="GB"}')[
+    assert (
+        harness.metric("POST", f"/v1/metric/{metric}/measures", measures, who="admin").status == 202
+    )
+    (result,) = get_prometheus(harness, "query", query='ceilometer_disk_root_size{unit="GB"}')[
         "result"
     ]
     assert result["value"][1] == "4"
     assert result["metric"]["resource"] == resource["id"]
     assert (
-        get_prometheus(site, "query", who="other", query="ceilometer_disk_root_size")["result"]
+        get_prometheus(harness, "query", who="other", query="ceilometer_disk_root_size")["result"]
         == []
     )
 
 
-def test_resources_with_the_same_name_have_distinct_series(site: TelemetryHarness) -> None:
+def test_resources_with_the_same_name_have_distinct_series(harness: TelemetryHarness) -> None:
     """Two users of a project may reuse a name, and administrators query all projects."""
     resource = {
         "id": "alike",
@@ -215,22 +219,23 @@ def test_resources_with_the_same_name_have_distinct_series(site: TelemetryHarnes
         "metrics": {"0@if-0.size": {"archive_policy_name": "low"}},
     }
     for caller in ("demo", "admin"):
-        created = site.metric("POST", "/v1/resource/generic", resource, who=caller)
+        created = harness.metric("POST", "/v1/resource/generic", resource, who=caller)
         assert created.status == 201, created
         metric = created.body["metrics"]["0@if-0.size"]
-        measures = [{"timestamp": site.meterd.now_us() / 1_000_000, "value": 4}]
+        measures = [{"timestamp": harness.meterd.now_us() / 1_000_000, "value": 4}]
         assert (
-            site.metric("POST", f"/v1/metric/{metric}/measures", measures, who=caller).status == 202
+            harness.metric("POST", f"/v1/metric/{metric}/measures", measures, who=caller).status
+            == 202
         )
     query = "max_over_time(ceilometer_0_if_0_size[5m])"
-    results = get_prometheus(site, "query", who="admin", query=query)["result"]
+    results = get_prometheus(harness, "query", who="admin", query=query)["result"]
     assert len(results) == 2
     assert all(series.LABEL.fullmatch(name) for result in results for name in result["metric"])
 
 
 @pytest.mark.parametrize(("label", "first"), [("resource", "1"), ("instance", "2")])
 def test_query_for_one_resource_reads_no_other_rows(
-    site: TelemetryHarness, label: str, first: str
+    harness: TelemetryHarness, label: str, first: str
 ) -> None:
     """The `instance` label matches a server's disks, and a standalone resource itself."""
     server, disk, other = (f"{first}{number}111111-2222-3333-4444-555555555555" for number in "abc")
@@ -239,15 +244,15 @@ def test_query_for_one_resource_reads_no_other_rows(
         kind = "instance_disk" if name == disk else "generic"
         resource_body = {"id": name, "metrics": {"near": {"archive_policy_name": "low"}}}
         part = {"instance_id": server, "name": "vda"} if name == disk else {}
-        created = site.metric("POST", f"/v1/resource/{kind}", resource_body | part, who="admin")
+        created = harness.metric("POST", f"/v1/resource/{kind}", resource_body | part, who="admin")
         metrics[name] = created.body["metrics"]["near"]
     sent = {
         resource_id: {"__name__": "near", label: resource_id} for resource_id in (server, other)
     }
-    cached = site.run(series.resolve_ids(site.meterd, PROJECTS["admin"], sent))
+    cached = harness.run(series.resolve_ids(harness.meterd, PROJECTS["admin"], sent))
     with recorded_statements() as statements:
         scope = TenantScope(PROJECTS["admin"], all_projects=True)
-        matches = site.run(series.find_matching(site.database, scope, [(label, "=", server)]))
+        matches = harness.run(series.find_matching(harness.database, scope, [(label, "=", server)]))
     sql_parameters = [str(values) for _, values in statements]
     names = (server, disk) if label == "instance" else (server,)
     assert {match.metric_id for match in matches} == {
@@ -259,7 +264,7 @@ def test_query_for_one_resource_reads_no_other_rows(
 
 
 def test_equality_matcher_finds_the_same_series_as_a_regex(
-    site: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
+    harness: TelemetryHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only equality is filtered in the database.
 
@@ -268,7 +273,7 @@ def test_equality_matcher_finds_the_same_series_as_a_regex(
     """
     monkeypatch.setattr(series, "BATCH_SIZE", 1)
     kind = {"name": "flagged", "attributes": {"instance_id": {"type": "bool", "required": True}}}
-    assert site.metric("POST", "/v1/resource_type", kind, who="admin").status == 201
+    assert harness.metric("POST", "/v1/resource_type", kind, who="admin").status == 201
     metrics = {f"same{number}": {"archive_policy_name": "low"} for number in range(8)}
     resource_body = {
         "id": "twin",
@@ -277,14 +282,18 @@ def test_equality_matcher_finds_the_same_series_as_a_regex(
         "metrics": metrics,
     }
     for caller in ("demo", "admin"):
-        assert site.metric("POST", "/v1/resource/flagged", resource_body, who=caller).status == 201
-    site.run(series.resolve_ids(site.meterd, PROJECTS["demo"], {"odd": UP | {"instance": "1"}}))
+        assert (
+            harness.metric("POST", "/v1/resource/flagged", resource_body, who=caller).status == 201
+        )
+    harness.run(
+        series.resolve_ids(harness.meterd, PROJECTS["demo"], {"odd": UP | {"instance": "1"}})
+    )
 
     def search(project: str, *matcher: str) -> list[series.Series]:
         label, operator, value = matcher
         scope = TenantScope(PROJECTS[project], all_projects=project == "admin")
         return list(
-            site.run(series.find_matching(site.database, scope, [(label, operator, value)]))
+            harness.run(series.find_matching(harness.database, scope, [(label, operator, value)]))
         )
 
     for label, value in itertools.product(series.RESOURCE_LABELS, ("twin", "True", "1", "")):
@@ -295,39 +304,39 @@ def test_equality_matcher_finds_the_same_series_as_a_regex(
     ] == [16, 0]
 
 
-def test_alarm_can_evaluate_remote_write_series(site: TelemetryHarness) -> None:
+def test_alarm_can_evaluate_remote_write_series(harness: TelemetryHarness) -> None:
     rule = {"query": "up", "comparison_operator": "lt", "threshold": 1}
-    alarm = site.create_alarm({"name": "down", "type": "prometheus", "prometheus_rule": rule})
+    alarm = harness.create_alarm({"name": "down", "type": "prometheus", "prometheus_rule": rule})
     for value, state in ((1, "ok"), (0, "alarm")):
-        site.env.advance(61)
-        remote_write_samples(site, UP, value)
-        site.evaluate_alarms()
-        assert site.show_alarm(alarm)["state"] == state
+        harness.env.advance(61)
+        remote_write_samples(harness, UP, value)
+        harness.evaluate_alarms()
+        assert harness.show_alarm(alarm)["state"] == state
 
 
-def test_node_process_metrics_are_visible_only_to_admins(site: TelemetryHarness) -> None:
-    link = InProcessLink(site, "host1")
-    link.app = site.apps["/prometheus"]
+def test_node_process_metrics_are_visible_only_to_admins(harness: TelemetryHarness) -> None:
+    link = InProcessLink(harness, "host1")
+    link.app = harness.apps["/prometheus"]
     samples = [ScrapedSample({"__name__": "ringstack_busy", "process": "apid"}, 0.5)]
-    scrape = msgspec.json.encode(Scrape(site.meterd.now_us() // 1000, samples))
-    assert site.run(link.call("POST", "/prometheus/node/host1", scrape)).status == 204
-    assert site.run(link.call("POST", "/prometheus/node/host2", scrape)).status == 403
+    scrape = msgspec.json.encode(Scrape(harness.meterd.now_us() // 1000, samples))
+    assert harness.run(link.call("POST", "/prometheus/node/host1", scrape)).status == 204
+    assert harness.run(link.call("POST", "/prometheus/node/host2", scrape)).status == 403
     assert (
-        site.call("POST", "/node/host1", raw=scrape, prefix="/prometheus", who="admin").status
+        harness.call("POST", "/node/host1", raw=scrape, prefix="/prometheus", who="admin").status
         == 403
     )
-    assert len(get_prometheus(site, "query", who="admin", query="ringstack_busy")["result"]) == 1
-    assert get_prometheus(site, "query", query="ringstack_busy")["result"] == []
+    assert len(get_prometheus(harness, "query", who="admin", query="ringstack_busy")["result"]) == 1
+    assert get_prometheus(harness, "query", query="ringstack_busy")["result"] == []
 
 
-def test_series_lookup_yields_to_other_tasks(site: TelemetryHarness) -> None:
+def test_series_lookup_yields_to_other_tasks(harness: TelemetryHarness) -> None:
     """All services share the process that runs the lookup."""
 
     def row(number: int) -> dict[str, Any]:
         labels = {"__name__": "many", "number": str(number)}
         columns = {"project_id": PROJECTS["other"], "name": "many", "digest": str(number)}
         return {
-            "id": site.meterd.new_id(),
+            "id": harness.meterd.new_id(),
             **columns,
             "labels": labels,
             "created_us": 1,
@@ -335,12 +344,12 @@ def test_series_lookup_yields_to_other_tasks(site: TelemetryHarness) -> None:
         }
 
     async def run_lookup() -> tuple[int, int]:
-        async with site.database.write() as db:
+        async with harness.database.write() as db:
             await rows.insert_all(db, series.SERIES, [row(number) for number in range(3000)])
         matchers = [("number", "=~", "1.*")]
         lookup_task = asyncio.create_task(
             series.find_matching(
-                site.database, TenantScope(PROJECTS["other"], all_projects=False), matchers
+                harness.database, TenantScope(PROJECTS["other"], all_projects=False), matchers
             )
         )
         turns = 0
@@ -349,24 +358,24 @@ def test_series_lookup_yields_to_other_tasks(site: TelemetryHarness) -> None:
             turns += 1
         return len(await lookup_task), turns
 
-    match_count, turns = site.run(run_lookup())
+    match_count, turns = harness.run(run_lookup())
     assert match_count == 1111
     assert turns > 5
-    assert get_prometheus(site, "query", query="many")["result"] == []
+    assert get_prometheus(harness, "query", query="many")["result"] == []
 
 
-def test_slow_query_returns_a_timeout_error(site: TelemetryHarness) -> None:
-    status, message = get_prometheus(site, "query", query="up", timeout="0.001")
+def test_slow_query_returns_a_timeout_error(harness: TelemetryHarness) -> None:
+    status, message = get_prometheus(harness, "query", query="up", timeout="0.001")
     assert (status, message) == (503, "query timed out in expression evaluation")
 
 
 @pytest.mark.parametrize("one", [b"\x1a\x00", b"\x0a\x00", b"\x0a\x02\x0a\x00"])
 def test_highly_compressed_body_causes_only_bounded_work(
-    site: TelemetryHarness, one: bytes
+    harness: TelemetryHarness, one: bytes
 ) -> None:
     raw = bytes(cramjam.snappy.compress_raw(one * 1_100_000))
     assert len(raw) < 250_000
-    reply = site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus")
+    reply = harness.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus")
     assert (reply.status, "the request has more than" in reply.body["error"]) == (400, True)
 
 
@@ -384,14 +393,14 @@ def test_decoder_yields_within_one_long_series() -> None:
     assert [len(decoded_series.values) for decoded_series in sent if decoded_series] == [10_000]
 
 
-def test_metadata_only_request_is_accepted(site: TelemetryHarness) -> None:
+def test_metadata_only_request_is_accepted(harness: TelemetryHarness) -> None:
     """Prometheus sends its metadata in separate requests."""
     raw = bytes(cramjam.snappy.compress_raw(b"\x1a\x02\x08\x01"))
-    assert site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus").status == 204
+    assert harness.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus").status == 204
 
 
-def test_matchers_per_selector_are_limited(site: TelemetryHarness) -> None:
-    status, message = get_prometheus(site, "query", query="up{" + 'a=~".*",' * 101 + "}")
+def test_matchers_per_selector_are_limited(harness: TelemetryHarness) -> None:
+    status, message = get_prometheus(harness, "query", query="up{" + 'a=~".*",' * 101 + "}")
     assert (status, "matchers" in message) == (400, True)
 
 
@@ -407,9 +416,9 @@ def test_matchers_per_selector_are_limited(site: TelemetryHarness) -> None:
     ],
 )
 def test_series_and_labels_are_filtered_by_time_range(
-    site: TelemetryHarness, times: dict[str, int], found: list[str]
+    harness: TelemetryHarness, times: dict[str, int], found: list[str]
 ) -> None:
-    now_s, name = site.meterd.now_us() // 1_000_000, "timed" + site.meterd.new_id()[:8]
+    now_s, name = harness.meterd.now_us() // 1_000_000, "timed" + harness.meterd.new_id()[:8]
     ages = {"old": [90_000], "new": [0], "both": [90_000, 0]}
     sent = [
         (
@@ -419,19 +428,23 @@ def test_series_and_labels_are_filtered_by_time_range(
         for age, sample_ages in ages.items()
     ]
     assert (
-        site.call("POST", "/api/v1/write", raw=encode_series(sent), prefix="/prometheus").status
+        harness.call("POST", "/api/v1/write", raw=encode_series(sent), prefix="/prometheus").status
         == 204
     )
     params: dict[str, Any] = {"match[]": name} | {key: now_s + at for key, at in times.items()}
-    assert sorted(labels["age"] for labels in get_prometheus(site, "series", **params)) == found
-    assert get_prometheus(site, "label/age/values", **params) == found
-    assert [label for label in get_prometheus(site, "labels", **params) if label in ages] == found
+    assert sorted(labels["age"] for labels in get_prometheus(harness, "series", **params)) == found
+    assert get_prometheus(harness, "label/age/values", **params) == found
+    assert [
+        label for label in get_prometheus(harness, "labels", **params) if label in ages
+    ] == found
 
 
-def test_unbounded_time_range_of_the_prometheus_client_is_accepted(site: TelemetryHarness) -> None:
-    assert remote_write_samples(site, {"__name__": "always"}, 1).status == 204
+def test_unbounded_time_range_of_the_prometheus_client_is_accepted(
+    harness: TelemetryHarness,
+) -> None:
+    assert remote_write_samples(harness, {"__name__": "always"}, 1).status == 204
     first, last = "-292273086-05-16T16:47:06Z", "292277025-08-18T07:12:54.999999999Z"
     for times in ({"start": first, "end": last}, {"end": "9999999999999"}):
-        assert "always" in get_prometheus(site, "label/__name__/values", **times)
+        assert "always" in get_prometheus(harness, "label/__name__/values", **times)
     for times in ({"start": last}, {"end": first}):
-        assert get_prometheus(site, "label/__name__/values", **times) == []
+        assert get_prometheus(harness, "label/__name__/values", **times) == []

@@ -37,64 +37,64 @@ def template(**more: Any) -> dict[str, Any]:
     return template_of(**alarm_resources)
 
 
-def alarms_by_type(site: TelemetryHarness) -> dict[str, dict[str, Any]]:
+def alarms_by_type(harness: TelemetryHarness) -> dict[str, dict[str, Any]]:
     """Return all alarms, by type."""
-    return {alarm["type"]: alarm for alarm in site.alarming("GET", "/v2/alarms").body}
+    return {alarm["type"]: alarm for alarm in harness.alarming("GET", "/v2/alarms").body}
 
 
 def test_alarms_of_every_type_are_created_updated_and_deleted(
-    site: TelemetryHarness, metrics: WatchedMetrics
+    harness: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
     """An update leaves an alarm's state unchanged."""
-    assert site.make(template())["stack_status"] == "CREATE_COMPLETE"
-    created = alarms_by_type(site)
+    assert harness.create(template())["stack_status"] == "CREATE_COMPLETE"
+    created = alarms_by_type(harness)
     assert len(created) == len(RULES)
     assert all(alarm["repeat_actions"] for alarm in created.values())
     path = f"/v2/alarms/{created['event']['alarm_id']}"
-    site.alarming("PUT", f"{path}/state", "ok")
-    assert site.change(template(severity="critical"))["stack_status"] == "UPDATE_COMPLETE"
-    after = alarms_by_type(site)
+    harness.alarming("PUT", f"{path}/state", "ok")
+    assert harness.change(template(severity="critical"))["stack_status"] == "UPDATE_COMPLETE"
+    after = alarms_by_type(harness)
     assert {alarm["severity"] for alarm in after.values()} == {"critical"}
     assert after["event"]["state"] == "ok"
     assert {alarm["alarm_id"] for alarm in after.values()} == {
         alarm["alarm_id"] for alarm in created.values()
     }
-    assert site.delete() == "DELETE_COMPLETE"
-    assert alarms_by_type(site) == {}
+    assert harness.delete() == "DELETE_COMPLETE"
+    assert alarms_by_type(harness) == {}
 
 
 def test_suspending_a_stack_disables_its_alarms(
-    site: TelemetryHarness, metrics: WatchedMetrics
+    harness: TelemetryHarness, metrics: WatchedMetrics
 ) -> None:
-    site.make(template())
+    harness.create(template())
     for action, enabled in (("suspend", False), ("resume", True)):
-        site.stack("POST", f"{site.path()}/actions", {action: None})
-        assert site.made()["stack_status"] == f"{action.upper()}_COMPLETE"
-        assert {alarm["enabled"] for alarm in alarms_by_type(site).values()} == {enabled}
+        harness.stack("POST", f"{harness.path()}/actions", {action: None})
+        assert harness.wait_for_stack()["stack_status"] == f"{action.upper()}_COMPLETE"
+        assert {alarm["enabled"] for alarm in alarms_by_type(harness).values()} == {enabled}
 
 
-def test_invalid_alarm_fails_its_stack_with_the_reason(site: TelemetryHarness) -> None:
-    stack = site.make(template_of(a=resource("OS::Aodh::EventAlarm", ok_actions=["spam://a"])))
+def test_invalid_alarm_fails_its_stack_with_the_reason(harness: TelemetryHarness) -> None:
+    stack = harness.create(template_of(a=resource("OS::Aodh::EventAlarm", ok_actions=["spam://a"])))
     assert stack["stack_status"] == "CREATE_FAILED"
     assert "Unsupported action spam://a" in stack["stack_status_reason"]
 
 
-def test_documented_autoscaling_group_grows_under_load(site: TelemetryHarness) -> None:
+def test_documented_autoscaling_group_grows_under_load(harness: TelemetryHarness) -> None:
     """The test covers the whole path from host measurements to an additional server."""
     page = Path("docs/reference/conformance-alarming.md").read_text()
     template = page.partition("```yaml")[2].partition("```")[0]
     parameters = {"image": IMAGE, "flavor": "f1", "network": NETWORK}
-    existing_servers = sum(len(host.machines) for host in site.fakes.values())
-    assert site.make(template, parameters=parameters)["stack_status"] == "CREATE_COMPLETE"
+    existing_servers = sum(len(host.machines) for host in harness.fakes.values())
+    assert harness.create(template, parameters=parameters)["stack_status"] == "CREATE_COMPLETE"
     for load, size in ((0.5, 1), (0.95, 2)):
-        for host in site.fakes.values():
+        for host in harness.fakes.values():
             for machine in host.machines.values():
-                machine.load, machine.started_us = load, site.env.wall_us()
+                machine.load, machine.started_us = load, harness.env.wall_us()
         for _ in range(6):
-            site.env.advance(60)
-            for host in site.fakes:
-                site.measure(host, after_s=0)
-        site.env.advance(-61)
-        site.evaluate_alarms()
-        assert site.made()["stack_status"] in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
-        assert sum(len(host.machines) for host in site.fakes.values()) == existing_servers + size
+            harness.env.advance(60)
+            for host in harness.fakes:
+                harness.measure(host, after_s=0)
+        harness.env.advance(-61)
+        harness.evaluate_alarms()
+        assert harness.wait_for_stack()["stack_status"] in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
+        assert sum(len(host.machines) for host in harness.fakes.values()) == existing_servers + size

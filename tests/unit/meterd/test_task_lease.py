@@ -6,11 +6,11 @@ from meterd import periodic_lease
 from tests.support.telemetry_harness import TelemetryHarness
 
 
-def test_lease_is_granted_once_per_interval(site: TelemetryHarness) -> None:
+def test_lease_is_granted_once_per_interval(harness: TelemetryHarness) -> None:
     def take(every_s: int) -> bool:
-        return bool(site.run(periodic_lease.try_acquire(site.meterd, "x", every_s)))
+        return bool(harness.run(periodic_lease.try_acquire(harness.meterd, "x", every_s)))
 
     assert [take(3600), take(3600)] == [True, False]
     assert take(1)  # A shorter interval takes effect immediately.
-    site.env.advance(4000)
+    harness.env.advance(4000)
     assert take(3600)

@@ -75,72 +75,72 @@ def test_invalid_price_is_rejected_with_line_number(price: str) -> None:
     assert refused.value.message.startswith("line 5: prices.0.volume: expected a price")
 
 
-def advance_clock(site: TelemetryHarness, leaps: int = 1) -> None:
+def advance_clock(harness: TelemetryHarness, leaps: int = 1) -> None:
     """Advance the clock by `leaps` times `LEAP_S` and let every host report."""
-    site.env.advance(leaps * LEAP_S)
-    for name in site.agents:
-        site.report(name)
+    harness.env.advance(leaps * LEAP_S)
+    for name in harness.agents:
+        harness.report(name)
 
 
 def get_usage(
-    site: TelemetryHarness, start_us: int, user: str = "demo", more: str = ""
+    harness: TelemetryHarness, start_us: int, user: str = "demo", more: str = ""
 ) -> list[dict[str, Any]]:
     """Return the usage records that a user can read, sorted by start time."""
-    reply = site.metric("GET", f"/v1/usage?start={start_us / 1e6:.6f}{more}", who=user)
+    reply = harness.metric("GET", f"/v1/usage?start={start_us / 1e6:.6f}{more}", who=user)
     assert reply.status == 200, reply
     records: list[dict[str, Any]] = reply.body["usage"]
     return sorted(records, key=lambda record: record["start"])
 
 
-def test_resize_switches_flavor_without_gap_or_overlap(site: TelemetryHarness) -> None:
-    since_us = site.meterd.now_us()
-    server = site.boot(name="grown")["id"]
-    advance_clock(site)
-    site.call("POST", f"/servers/{server}/action", {"resize": {"flavorRef": "2"}})
-    site.run_until_idle()
-    site.call("POST", f"/servers/{server}/action", {"confirmResize": None})
-    site.run_until_idle()
-    advance_clock(site)
-    site.call("DELETE", f"/servers/{server}")
-    site.run_until_idle()
-    advance_clock(site)
-    small, large = (record for record in get_usage(site, since_us) if record["name"] == "grown")
+def test_resize_switches_flavor_without_gap_or_overlap(harness: TelemetryHarness) -> None:
+    since_us = harness.meterd.now_us()
+    server = harness.boot(name="grown")["id"]
+    advance_clock(harness)
+    harness.call("POST", f"/servers/{server}/action", {"resize": {"flavorRef": "2"}})
+    harness.run_until_idle()
+    harness.call("POST", f"/servers/{server}/action", {"confirmResize": None})
+    harness.run_until_idle()
+    advance_clock(harness)
+    harness.call("DELETE", f"/servers/{server}")
+    harness.run_until_idle()
+    advance_clock(harness)
+    small, large = (record for record in get_usage(harness, since_us) if record["name"] == "grown")
     assert (small["product"], large["product"]) == ("f1", "f2")
     assert small["end"] == large["start"]
     assert float(small["seconds"]) == pytest.approx(LEAP_S, abs=10)
     assert float(large["seconds"]) == pytest.approx(LEAP_S, abs=10)
 
 
-def test_extended_volume_has_one_record_per_size(site: TelemetryHarness) -> None:
-    since_us, prefix = site.meterd.now_us(), f"/volume/v3/{PROJECTS['demo']}"
+def test_extended_volume_has_one_record_per_size(harness: TelemetryHarness) -> None:
+    since_us, prefix = harness.meterd.now_us(), f"/volume/v3/{PROJECTS['demo']}"
     body = {"volume": {"size": 1, "name": "data"}}
-    name = site.call("POST", "/volumes", body, prefix=prefix).body["volume"]["id"]
-    site.run_until_idle()
-    advance_clock(site)
+    name = harness.call("POST", "/volumes", body, prefix=prefix).body["volume"]["id"]
+    harness.run_until_idle()
+    advance_clock(harness)
     path = f"/volumes/{name}/action"
-    site.call("POST", path, {"os-extend": {"new_size": 3}}, prefix=prefix)
-    site.run_until_idle()
-    advance_clock(site)
-    site.call("DELETE", f"/volumes/{name}", prefix=prefix)
-    site.run_until_idle()
-    advance_clock(site)
-    records = [record for record in get_usage(site, since_us) if record["id"] == name]
+    harness.call("POST", path, {"os-extend": {"new_size": 3}}, prefix=prefix)
+    harness.run_until_idle()
+    advance_clock(harness)
+    harness.call("DELETE", f"/volumes/{name}", prefix=prefix)
+    harness.run_until_idle()
+    advance_clock(harness)
+    records = [record for record in get_usage(harness, since_us) if record["id"] == name]
     assert [(record["quantity"], float(record["seconds"]) // LEAP_S) for record in records] == [
         (1, 1),
         (3, 1),
     ]
 
 
-def test_usage_ends_for_resources_deleted_with_their_group(site: TelemetryHarness) -> None:
+def test_usage_ends_for_resources_deleted_with_their_group(harness: TelemetryHarness) -> None:
     def call_and_advance(method: str, path: str, body: object = None) -> Any:
-        reply = site.call(method, path, body, prefix="/volume/v3", version="volume latest")
+        reply = harness.call(method, path, body, prefix="/volume/v3", version="volume latest")
         assert reply.status in {200, 202}, reply
-        site.run_until_idle()
-        advance_clock(site)
+        harness.run_until_idle()
+        advance_clock(harness)
         return reply.body
 
     since_us, kind = (
-        site.meterd.now_us(),
+        harness.meterd.now_us(),
         call_and_advance("GET", "/types/default")["volume_type"]["id"],
     )
     group_body = {"group_type": "default_cgsnapshot_type", "volume_types": [kind]}
@@ -150,77 +150,80 @@ def test_usage_ends_for_resources_deleted_with_their_group(site: TelemetryHarnes
     group_snapshot = call_and_advance(
         "POST", "/group_snapshots", {"group_snapshot": {"group_id": group}}
     )
-    (snapshot_id,) = site.volumes.snapshots
+    (snapshot_id,) = harness.volumes.snapshots
     call_and_advance("DELETE", f"/group_snapshots/{group_snapshot['group_snapshot']['id']}")
     call_and_advance("POST", f"/groups/{group}/action", {"delete": {"delete-volumes": True}})
     leaps_by_id = {
-        record["id"]: float(record["seconds"]) // LEAP_S for record in get_usage(site, since_us)
+        record["id"]: float(record["seconds"]) // LEAP_S for record in get_usage(harness, since_us)
     }
     assert (leaps_by_id[snapshot_id], leaps_by_id[volume]) == (1, 3)
 
 
-def test_image_usage_starts_at_upload(site: TelemetryHarness) -> None:
-    since_us, formats = site.meterd.now_us(), {"disk_format": "raw", "container_format": "bare"}
-    image_id = site.call("POST", "/images", {"name": "late", **formats}, prefix="/image/v2").body[
-        "id"
-    ]
-    advance_clock(site)
+def test_image_usage_starts_at_upload(harness: TelemetryHarness) -> None:
+    since_us, formats = harness.meterd.now_us(), {"disk_format": "raw", "container_format": "bare"}
+    image_id = harness.call(
+        "POST", "/images", {"name": "late", **formats}, prefix="/image/v2"
+    ).body["id"]
+    advance_clock(harness)
     content: dict[str, Any] = {"raw": bytes(512), "content_type": "application/octet-stream"}
-    put = site.call("PUT", f"/images/{image_id}/file", prefix="/image/v2", **content)
+    put = harness.call("PUT", f"/images/{image_id}/file", prefix="/image/v2", **content)
     assert put.status == 204, put
-    site.run_until_idle()
-    advance_clock(site)
-    (image_record,) = (record for record in get_usage(site, since_us) if record["id"] == image_id)
+    harness.run_until_idle()
+    advance_clock(harness)
+    (image_record,) = (
+        record for record in get_usage(harness, since_us) if record["id"] == image_id
+    )
     assert float(image_record["seconds"]) == pytest.approx(LEAP_S, abs=10)
 
 
-def test_clock_set_back_does_not_count_time_twice(site: TelemetryHarness) -> None:
-    since_us, prefix = site.meterd.now_us(), f"/volume/v3/{PROJECTS['demo']}"
-    name = site.call("POST", "/volumes", {"volume": {"size": 1}}, prefix=prefix).body["volume"][
+def test_clock_set_back_does_not_count_time_twice(harness: TelemetryHarness) -> None:
+    since_us, prefix = harness.meterd.now_us(), f"/volume/v3/{PROJECTS['demo']}"
+    name = harness.call("POST", "/volumes", {"volume": {"size": 1}}, prefix=prefix).body["volume"][
         "id"
     ]
-    site.run_until_idle()
+    harness.run_until_idle()
     for ahead, size in ((50, 2), (-50, 3)):
-        advance_clock(site, ahead)
+        advance_clock(harness, ahead)
         body = {"os-extend": {"new_size": size}}
-        assert site.call("POST", f"/volumes/{name}/action", body, prefix=prefix).status == 202
-        site.run_until_idle()
-    advance_clock(site, 100)
-    records = [record for record in get_usage(site, since_us) if record["id"] == name]
+        assert harness.call("POST", f"/volumes/{name}/action", body, prefix=prefix).status == 202
+        harness.run_until_idle()
+    advance_clock(harness, 100)
+    records = [record for record in get_usage(harness, since_us) if record["id"] == name]
     assert sum(float(record["seconds"]) for record in records) == pytest.approx(
         100 * LEAP_S, abs=10
     )
 
 
-def test_remanaged_snapshot_is_accounted_for(site: TelemetryHarness) -> None:
+def test_remanaged_snapshot_is_accounted_for(harness: TelemetryHarness) -> None:
     demo_prefix, admin_prefix = (f"/volume/v3/{PROJECTS[user]}" for user in ("demo", "admin"))
-    volume = site.call("POST", "/volumes", {"volume": {"size": 1}}, prefix=demo_prefix).body[
+    volume = harness.call("POST", "/volumes", {"volume": {"size": 1}}, prefix=demo_prefix).body[
         "volume"
     ]["id"]
-    site.run_until_idle()
+    harness.run_until_idle()
     body = {"snapshot": {"volume_id": volume}}
-    name = site.call("POST", "/snapshots", body, prefix=demo_prefix).body["snapshot"]["id"]
-    site.run_until_idle()
+    name = harness.call("POST", "/snapshots", body, prefix=demo_prefix).body["snapshot"]["id"]
+    harness.run_until_idle()
     path = f"/snapshots/{name}/action"
     assert (
-        site.call("POST", path, {"os-unmanage": {}}, prefix=admin_prefix, who="admin").status == 202
+        harness.call("POST", path, {"os-unmanage": {}}, prefix=admin_prefix, who="admin").status
+        == 202
     )
-    site.run(site.record.check())
+    harness.run(harness.record.check())
     body["snapshot"]["ref"] = {"source-name": name}
-    reply = site.call("POST", "/os-snapshot-manage", body, prefix=admin_prefix, who="admin")
+    reply = harness.call("POST", "/os-snapshot-manage", body, prefix=admin_prefix, who="admin")
     assert reply.status == 202, reply
-    assert site.run(site.record.check()) == 0
+    assert harness.run(harness.record.check()) == 0
 
 
-def test_usage_includes_price_and_cost(site: TelemetryHarness) -> None:
-    file = site.directory / "policy" / FILE
+def test_usage_includes_price_and_cost(harness: TelemetryHarness) -> None:
+    file = harness.directory / "policy" / FILE
     file.parent.mkdir(exist_ok=True)
     file.write_text("currency: EUR\nprices: [{from: 1971-01-01, server: 36}]")
     try:
-        since_us, server = site.meterd.now_us(), site.boot(name="web")["id"]
-        advance_clock(site)
+        since_us, server = harness.meterd.now_us(), harness.boot(name="web")["id"]
+        advance_clock(harness)
         (server_record,) = (
-            record for record in get_usage(site, since_us) if record["id"] == server
+            record for record in get_usage(harness, since_us) if record["id"] == server
         )
         assert server_record["price"] == "36"
         assert Fraction(server_record["cost"]) == Fraction(server_record["seconds"]) / 100
@@ -228,56 +231,58 @@ def test_usage_includes_price_and_cost(site: TelemetryHarness) -> None:
         file.unlink()
 
 
-def test_projects_read_own_usage_and_admins_read_all(site: TelemetryHarness) -> None:
-    since_us, server = site.meterd.now_us(), site.boot(name="web")["id"]
-    advance_clock(site)
-    assert server in {record["id"] for record in get_usage(site, since_us, "admin")}
-    assert server not in {record["id"] for record in get_usage(site, since_us, "other")}
+def test_projects_read_own_usage_and_admins_read_all(harness: TelemetryHarness) -> None:
+    since_us, server = harness.meterd.now_us(), harness.boot(name="web")["id"]
+    advance_clock(harness)
+    assert server in {record["id"] for record in get_usage(harness, since_us, "admin")}
+    assert server not in {record["id"] for record in get_usage(harness, since_us, "other")}
     path = f"/v1/usage?start=0&project_id={PROJECTS['demo']}"
-    assert site.metric("GET", path, who="other").status == 403
-    assert site.metric("GET", "/v1/usage?start=0&project_id=", who="other").status == 403
+    assert harness.metric("GET", path, who="other").status == 403
+    assert harness.metric("GET", "/v1/usage?start=0&project_id=", who="other").status == 403
 
 
 @pytest.mark.parametrize("query", ["", "start=x", f"start=0&end={quote('é')}"])
-def test_invalid_time_is_rejected(site: TelemetryHarness, query: str) -> None:
-    assert site.metric("GET", f"/v1/usage?{query}").status == 400
+def test_invalid_time_is_rejected(harness: TelemetryHarness, query: str) -> None:
+    assert harness.metric("GET", f"/v1/usage?{query}").status == 400
 
 
 @pytest.mark.parametrize(("table", "wrong"), [("meter_usage", 1), ("meter_alarm", 0)])
 def test_accounting_failure_does_not_block_server_creation(
-    site: TelemetryHarness, table: str, wrong: int
+    harness: TelemetryHarness, table: str, wrong: int
 ) -> None:
-    site.run(site.record.check())
-    site._execute(f"ALTER TABLE {table} RENAME TO elsewhere")
-    server = site.boot(name="web")
-    site._execute(f"ALTER TABLE elsewhere RENAME TO {table}")
+    harness.run(harness.record.check())
+    harness._execute(f"ALTER TABLE {table} RENAME TO elsewhere")
+    server = harness.boot(name="web")
+    harness._execute(f"ALTER TABLE elsewhere RENAME TO {table}")
     assert server["status"] == "ACTIVE"
-    assert site.run(site.record.check()) == wrong
-    site.call("DELETE", f"/servers/{server['id']}")
-    site.run_until_idle()
+    assert harness.run(harness.record.check()) == wrong
+    harness.call("DELETE", f"/servers/{server['id']}")
+    harness.run_until_idle()
 
 
-def test_check_finds_unrecorded_usage(site: TelemetryHarness) -> None:
-    site.boot(name="web")
-    site.run(site.record.check())
-    assert site.run(site.record.check()) == 0
-    accounting_hook = site.database.accounting_hooks.pop()
-    site.boot(name="db")
-    site.database.accounting_hooks.append(accounting_hook)
-    assert site.run(site.record.check()) == 1
+def test_check_finds_unrecorded_usage(harness: TelemetryHarness) -> None:
+    harness.boot(name="web")
+    harness.run(harness.record.check())
+    assert harness.run(harness.record.check()) == 0
+    accounting_hook = harness.database.accounting_hooks.pop()
+    harness.boot(name="db")
+    harness.database.accounting_hooks.append(accounting_hook)
+    assert harness.run(harness.record.check()) == 1
 
 
-def test_current_usage_counts_running_servers_of_permitted_projects(site: TelemetryHarness) -> None:
+def test_current_usage_counts_running_servers_of_permitted_projects(
+    harness: TelemetryHarness,
+) -> None:
     def current(user: str) -> dict[str, Any]:
-        projects = site.metric("GET", "/v1/usage/current", who=user).body["projects"]
+        projects = harness.metric("GET", "/v1/usage/current", who=user).body["projects"]
         return {entry["project_id"]: entry for entry in projects}
 
     before = current("admin").get(PROJECTS["demo"], {})
-    site.boot(name="counted")
+    harness.boot(name="counted")
     after = current("admin")[PROJECTS["demo"]]
     assert after["servers"] == before.get("servers", 0) + 1
     for field in ("vcpus", "ram_mib", "server_disk_gib", "storage_bytes"):
         assert after[field] > before.get(field, 0), field
     assert PROJECTS["demo"] not in current("other")
     path = f"/v1/usage/current?project_id={PROJECTS['demo']}"
-    assert site.metric("GET", path, who="other").status == 403
+    assert harness.metric("GET", path, who="other").status == 403

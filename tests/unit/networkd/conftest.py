@@ -11,7 +11,7 @@ from tests.support.network_harness import NetworkHarness
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[NetworkHarness]:
+def harness(tmp_path: Path) -> Iterator[NetworkHarness]:
     """Provide a networking service with empty tables."""
     harness = NetworkHarness(tmp_path)
     yield harness
@@ -19,7 +19,7 @@ def site(tmp_path: Path) -> Iterator[NetworkHarness]:
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])
-def either(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NetworkHarness]:
+def backend_harness(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NetworkHarness]:
     """Provide an empty service on SQLite and on PostgreSQL in turn."""
     url = ""
     if request.param == "postgresql":
@@ -30,7 +30,7 @@ def either(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NetworkHa
 
 
 @pytest.fixture(scope="module")
-def strict(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NetworkHarness]:
+def shared_harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NetworkHarness]:
     """Provide a module-wide service for rejected requests, which leave no state."""
     harness = NetworkHarness(tmp_path_factory.mktemp("strict"))
     yield harness

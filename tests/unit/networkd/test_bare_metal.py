@@ -26,17 +26,19 @@ MAC = "52:54:00:77:00:01"
 FLAT: dict[str, Any] = {"provider:network_type": "flat", "provider:physical_network": "metal"}
 
 
-def _flat_network(site: NetworkHarness) -> Any:
-    site.host("node1")
-    network = site.make("network", who="admin", name="metal", shared=True, **FLAT)
-    site.make("subnet", who="admin", network_id=network["id"], cidr="10.77.0.0/24", ip_version=4)
-    return in_transaction(site, lambda api, db, _: api.machines.flat_network(db, "metal"))
+def _flat_network(harness: NetworkHarness) -> Any:
+    harness.host("node1")
+    network = harness.create("network", who="admin", name="metal", shared=True, **FLAT)
+    harness.create(
+        "subnet", who="admin", network_id=network["id"], cidr="10.77.0.0/24", ip_version=4
+    )
+    return in_transaction(harness, lambda api, db, _: api.machines.flat_network(db, "metal"))
 
 
-def test_a_machine_gets_dhcp_and_boot_options_but_no_tap(site: NetworkHarness) -> None:
-    network = _flat_network(site)
-    port_id = in_transaction(site, lambda api, db, _: api.machines.create(db, network, "n", MAC))
-    state = site.state("node1")
+def test_a_machine_gets_dhcp_and_boot_options_but_no_tap(harness: NetworkHarness) -> None:
+    network = _flat_network(harness)
+    port_id = in_transaction(harness, lambda api, db, _: api.machines.create(db, network, "n", MAC))
+    state = harness.state("node1")
     planned = plan(state, HostConfig("rs-12345678"))
     assert not planned.faults
     assert tap_name(port_id) not in planned.spaces["rs-12345678"].links
@@ -47,39 +49,42 @@ def test_a_machine_gets_dhcp_and_boot_options_but_no_tap(site: NetworkHarness) -
     config = "\n".join(service.config)
     assert f"tag:ipxe,http://{address}/boot.ipxe" in config
     assert f"tag:!ipxe,tag:arch0,undionly.kpxe,,{address}" in config
-    index, machine = MetadataPorts(state), site.show("port", port_id)["fixed_ips"][0]["ip_address"]
+    index, machine = (
+        MetadataPorts(state),
+        harness.show("port", port_id)["fixed_ips"][0]["ip_address"],
+    )
     assert index.machines == {(network["id"], machine): port_id}
     assert index.owner(network["id"], machine) is None
-    in_transaction(site, lambda api, db, _: api.machines.delete(db, port_id))
-    assert not site.list("port", who="admin")
+    in_transaction(harness, lambda api, db, _: api.machines.delete(db, port_id))
+    assert not harness.list("port", who="admin")
 
 
-def test_a_project_cannot_rename_its_flat_network_to_provisioning(site: NetworkHarness) -> None:
-    owner = site.identity("demo").project_id
-    network_id = site.make("network", who="admin", project_id=owner, **FLAT)["id"]
-    assert site.update("network", network_id, name="other").status == 200
-    assert site.update("network", network_id, name="provisioning").status == 400
-    assert site.update("network", network_id, who="admin", name="provisioning").status == 200
+def test_a_project_cannot_rename_its_flat_network_to_provisioning(harness: NetworkHarness) -> None:
+    owner = harness.identity("demo").project_id
+    network_id = harness.create("network", who="admin", project_id=owner, **FLAT)["id"]
+    assert harness.update("network", network_id, name="other").status == 200
+    assert harness.update("network", network_id, name="provisioning").status == 400
+    assert harness.update("network", network_id, who="admin", name="provisioning").status == 200
 
 
-def _bound_port(site: NetworkHarness, network_id: str) -> Any:
+def _bound_port(harness: NetworkHarness, network_id: str) -> Any:
     binding: dict[str, Any] = {"binding:host_id": "node1", "device_owner": "compute:nova"}
-    return site.make("port", who="admin", network_id=network_id, device_id="server", **binding)
+    return harness.create("port", who="admin", network_id=network_id, device_id="server", **binding)
 
 
-def test_a_projects_unbound_port_does_not_enable_network_boot(site: NetworkHarness) -> None:
-    network_id = _flat_network(site)["id"]
-    _bound_port(site, network_id)
+def test_a_projects_unbound_port_does_not_enable_network_boot(harness: NetworkHarness) -> None:
+    network_id = _flat_network(harness)["id"]
+    _bound_port(harness, network_id)
     vnic_type: dict[str, Any] = {"binding:vnic_type": "baremetal"}
-    site.make("port", network_id=network_id, **vnic_type)
-    planned = plan(site.state("node1"), HostConfig("rs-12345678"))
+    harness.create("port", network_id=network_id, **vnic_type)
+    planned = plan(harness.state("node1"), HostConfig("rs-12345678"))
     assert "enable-tftp" not in planned.services[network_id].config
     assert not any(listener.boot_addresses for listener in planned.listeners.values())
 
 
-def test_a_machine_cannot_request_metadata_from_a_guests_address(site: NetworkHarness) -> None:
-    address = _bound_port(site, _flat_network(site)["id"])["fixed_ips"][0]["ip_address"]
-    planned = plan(site.state("node1"), HostConfig("rs-12345678"))
+def test_a_machine_cannot_request_metadata_from_a_guests_address(harness: NetworkHarness) -> None:
+    address = _bound_port(harness, _flat_network(harness)["id"])["fixed_ips"][0]["ip_address"]
+    planned = plan(harness.state("node1"), HostConfig("rs-12345678"))
     (dhcp_port_id,) = planned.listeners
     rule = (
         f'oifname "{bridge_veth(dhcp_port_id)}" iifname != "tap*" ip daddr 169.254.169.254/32 '
@@ -88,24 +93,24 @@ def test_a_machine_cannot_request_metadata_from_a_guests_address(site: NetworkHa
     assert any(rule in table.text for table in planned.spaces["rs-12345678"].tables)
 
 
-def test_a_vif_has_the_mac_of_the_machine_only_while_bound(site: NetworkHarness) -> None:
-    vif = site.make("port", network_id=_flat_network(site)["id"])["id"]
-    in_transaction(site, lambda api, db, me: api.machines.authorize(db, me, vif))
+def test_a_vif_has_the_mac_of_the_machine_only_while_bound(harness: NetworkHarness) -> None:
+    vif = harness.create("port", network_id=_flat_network(harness)["id"])["id"]
+    in_transaction(harness, lambda api, db, me: api.machines.authorize(db, me, vif))
     for _ in range(2):
-        in_transaction(site, lambda api, db, _: api.machines.bind(db, vif, "n", MAC))
-    bound = site.show("port", vif)
+        in_transaction(harness, lambda api, db, _: api.machines.bind(db, vif, "n", MAC))
+    bound = harness.show("port", vif)
     assert (bound["mac_address"], bound["binding:vnic_type"]) == (MAC, "baremetal")
-    assert site.update("port", vif, **{"binding:vnic_type": "normal"}).status == 409
-    in_transaction(site, lambda api, db, _: api.machines.unbind(db, vif))
-    unbound = site.show("port", vif)
+    assert harness.update("port", vif, **{"binding:vnic_type": "normal"}).status == 409
+    in_transaction(harness, lambda api, db, _: api.machines.unbind(db, vif))
+    unbound = harness.show("port", vif)
     assert unbound["mac_address"] != MAC
     assert (unbound["device_id"], unbound["fixed_ips"]) == ("", bound["fixed_ips"])
 
 
-def test_the_port_of_another_project_cannot_become_a_vif(site: NetworkHarness) -> None:
-    vif = site.make("port", network_id=site.network()[0]["id"])["id"]
+def test_the_port_of_another_project_cannot_become_a_vif(harness: NetworkHarness) -> None:
+    vif = harness.create("port", network_id=harness.network()[0]["id"])["id"]
     with pytest.raises(NotFound):
-        in_transaction(site, lambda api, db, me: api.machines.authorize(db, me, vif), "other")
+        in_transaction(harness, lambda api, db, me: api.machines.authorize(db, me, vif), "other")
 
 
 class StubApi(ServiceLink):

@@ -20,30 +20,32 @@ from tests.support.postgres import PostgresServer
 HOSTS = ("node1", "node2", "node3")
 
 
-def host_snapshot(site: NetworkHarness, host: str) -> HostSnapshot:
+def host_snapshot(harness: NetworkHarness, host: str) -> HostSnapshot:
     """Return a snapshot of the host's current desired state."""
 
     async def read_snapshot() -> HostSnapshot:
-        async with site.database.read() as db:
-            return await hosts.build_snapshot(db, site.service, host)
+        async with harness.database.read() as db:
+            return await hosts.build_snapshot(db, harness.service, host)
 
-    snapshot: HostSnapshot = site.run(read_snapshot())
+    snapshot: HostSnapshot = harness.run(read_snapshot())
     return snapshot
 
 
-def needs_refresh(site: NetworkHarness, before: HostSnapshot) -> bool:
+def needs_refresh(harness: NetworkHarness, before: HostSnapshot) -> bool:
     """Return whether a host with this snapshot must reload its desired state."""
-    return bool(site.run(site.service.changes.has_changed(before.number, before.resource_ids)))
+    return bool(
+        harness.run(harness.service.changes.has_changed(before.number, before.resource_ids))
+    )
 
 
 class Tenant:
     """A tenant that sends random requests, many of which are rejected."""
 
-    def __init__(self, site: NetworkHarness, seed: int) -> None:
-        self._site = site
+    def __init__(self, harness: NetworkHarness, seed: int) -> None:
+        self._harness = harness
         self._random = random.Random(seed)
         self._made: dict[str, list[str]] = {}
-        self._outside = site.outside()["id"]
+        self._outside = harness.external_network()["id"]
         self._count = 0
 
     def _one(self, kind: str) -> str:
@@ -53,12 +55,12 @@ class Tenant:
         return self._random.random() < 0.5
 
     def _new(self, kind: str, path: str, **attributes: Any) -> None:
-        reply = self._site.admin("POST", f"/{path}", {kind: attributes})
+        reply = self._harness.admin("POST", f"/{path}", {kind: attributes})
         if reply.status == 201:
             self._made.setdefault(kind, []).append(reply.body[kind]["id"])
 
     def _put(self, path: str, kind: str = "", **attributes: Any) -> None:
-        self._site.admin("PUT", f"/{path}", {kind: attributes} if kind else attributes)
+        self._harness.admin("PUT", f"/{path}", {kind: attributes} if kind else attributes)
 
     def act(self) -> str:
         """Send one random request and return the name of the action."""
@@ -194,67 +196,70 @@ class Tenant:
         kind = self._random.choice(list(self._made) or ["port"])
         path = "security-groups" if kind == "security_group" else f"{kind.replace('_', '-')}s"
         name = self._one(kind)
-        if self._site.admin("DELETE", f"/{path}/{name}").status == 204:
+        if self._harness.admin("DELETE", f"/{path}/{name}").status == 204:
             self._made[kind].remove(name)
 
     def move_router(self) -> None:
-        agents = self._site.admin("GET", "/agents?agent_type=L3%20agent").body["agents"]
+        agents = self._harness.admin("GET", "/agents?agent_type=L3%20agent").body["agents"]
         agent, router = self._random.choice(agents)["id"], self._one("router")
         if self._flag():
             body = {"router_id": router}
-            self._site.admin("POST", f"/agents/{agent}/l3-routers", body)
+            self._harness.admin("POST", f"/agents/{agent}/l3-routers", body)
         else:
-            self._site.admin("DELETE", f"/agents/{agent}/l3-routers/{router}")
+            self._harness.admin("DELETE", f"/agents/{agent}/l3-routers/{router}")
 
 
-def check_random_changes(site: NetworkHarness, seed: int, count: int) -> None:
+def check_random_changes(harness: NetworkHarness, seed: int, count: int) -> None:
     """Assert that each request that changes a host's desired state notifies that host."""
     for host in HOSTS:
-        site.host(host)
-    tenant = Tenant(site, seed)
+        harness.host(host)
+    tenant = Tenant(harness, seed)
     for act in (tenant.network, tenant.subnet, tenant.group, tenant.rule, tenant.port) * 4:
         act()
-    previous = [host_snapshot(site, host) for host in HOSTS]
+    previous = [host_snapshot(harness, host) for host in HOSTS]
     change_count = 0
     for _ in range(count):
         action = tenant.act()
-        now = [host_snapshot(site, host) for host in HOSTS]
+        now = [host_snapshot(harness, host) for host in HOSTS]
         for before, after in zip(previous, now, strict=True):
             if after.state != before.state:
                 change_count += 1
-                assert needs_refresh(site, before), (action, before.state.host)
+                assert needs_refresh(harness, before), (action, before.state.host)
         previous = now
     assert change_count > count / 5
 
 
-def test_no_host_misses_a_change(site: NetworkHarness) -> None:
+def test_no_host_misses_a_change(harness: NetworkHarness) -> None:
     """Random tenant requests notify every host whose desired state they change."""
-    check_random_changes(site, 1, 60)
+    check_random_changes(harness, 1, 60)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2, 10))
-def test_no_host_misses_a_change_in_long_runs(site: NetworkHarness, seed: int) -> None:
-    check_random_changes(site, seed, 400)
+def test_no_host_misses_a_change_in_long_runs(harness: NetworkHarness, seed: int) -> None:
+    check_random_changes(harness, seed, 400)
 
 
-def test_port_turned_router_interface_leaves_groups_on_all_hosts(site: NetworkHarness) -> None:
+def test_port_turned_router_interface_leaves_groups_on_all_hosts(harness: NetworkHarness) -> None:
     """A host outside the port's network is notified, because it allowed the address."""
     for host in HOSTS:
-        site.host(host)
-    (near, _), (far, _) = (site.network(f"10.{number}.0.0/24") for number in range(2))
-    owner_fields = {"project_id": site.identity("demo").project_id, "device_owner": "compute:nova"}
-    site.make(
+        harness.host(host)
+    (near, _), (far, _) = (harness.network(f"10.{number}.0.0/24") for number in range(2))
+    owner_fields = {
+        "project_id": harness.identity("demo").project_id,
+        "device_owner": "compute:nova",
+    }
+    harness.create(
         "port", who="admin", network_id=far["id"], **owner_fields, **{"binding:host_id": "node3"}
     )
-    port, router = site.make("port", network_id=near["id"]), site.make("router")
-    before = host_snapshot(site, "node3")
-    site.admin("PUT", f"/routers/{router['id']}/add_router_interface", {"port_id": port["id"]})
-    assert host_snapshot(site, "node3").state.members != before.state.members
-    assert needs_refresh(site, before)
+    port, router = harness.create("port", network_id=near["id"]), harness.create("router")
+    before = host_snapshot(harness, "node3")
+    harness.admin("PUT", f"/routers/{router['id']}/add_router_interface", {"port_id": port["id"]})
+    assert host_snapshot(harness, "node3").state.members != before.state.members
+    assert needs_refresh(harness, before)
 
 
-def test_only_affected_hosts_are_notified(site: NetworkHarness) -> None:
+def test_only_affected_hosts_are_notified(harness: NetworkHarness) -> None:
     """Each change notifies only the hosts that use the resource.
 
     - A rename notifies no host.
@@ -262,83 +267,87 @@ def test_only_affected_hosts_are_notified(site: NetworkHarness) -> None:
     - A router change notifies the router's host and the hosts of its networks.
     """
     for host in HOSTS:
-        site.host(host)
-    nets = [site.network(f"10.{number}.0.0/24") for number in range(3)]
-    group = site.make("security_group", name="own")["id"]
+        harness.host(host)
+    nets = [harness.network(f"10.{number}.0.0/24") for number in range(3)]
+    group = harness.create("security_group", name="own")["id"]
     for (net, _), host in zip(nets, HOSTS, strict=True):
-        site.make(
+        harness.create(
             "port",
             who="admin",
             network_id=net["id"],
-            project_id=site.identity("demo").project_id,
+            project_id=harness.identity("demo").project_id,
             security_groups=[group] if host == "node3" else [],
             device_owner="compute:nova",
             **{"binding:host_id": host},
         )
-    snapshots = [host_snapshot(site, host) for host in HOSTS]
+    snapshots = [host_snapshot(harness, host) for host in HOSTS]
 
     def notified_hosts() -> list[str]:
         """Return the hosts notified since the previous call."""
         notified = [
             host
             for host, snapshot in zip(HOSTS, snapshots, strict=True)
-            if needs_refresh(site, snapshot)
+            if needs_refresh(harness, snapshot)
         ]
-        snapshots[:] = [host_snapshot(site, host) for host in HOSTS]
+        snapshots[:] = [host_snapshot(harness, host) for host in HOSTS]
         return notified
 
     first, subnet = nets[0]
-    port = site.list("port", f"network_id={first['id']}&device_owner=compute:nova", who="admin")[0]
-    site.update("port", port["id"], who="admin", name="x", description="y")
-    site.update("network", first["id"], name="x")
-    site.call("PUT", f"/networks/{first['id']}/tags", {"tags": ["x"]})
-    site.make("network", name="another")
+    port = harness.list("port", f"network_id={first['id']}&device_owner=compute:nova", who="admin")[
+        0
+    ]
+    harness.update("port", port["id"], who="admin", name="x", description="y")
+    harness.update("network", first["id"], name="x")
+    harness.call("PUT", f"/networks/{first['id']}/tags", {"tags": ["x"]})
+    harness.create("network", name="another")
     assert notified_hosts() == []
-    site.update("subnet", subnet["id"], dns_nameservers=["192.0.2.1"])
+    harness.update("subnet", subnet["id"], dns_nameservers=["192.0.2.1"])
     assert notified_hosts() == ["node1"]
-    other = site.make("port", network_id=first["id"], security_groups=[])["id"]
+    other = harness.create("port", network_id=first["id"], security_groups=[])["id"]
     assert notified_hosts() == ["node1"]
     rule = {"security_group_id": group, "direction": "ingress", "remote_group_id": group}
-    site.make("security_group_rule", **rule)
+    harness.create("security_group_rule", **rule)
     assert notified_hosts() == ["node3"]
-    site.update("port", other, security_groups=[group])
+    harness.update("port", other, security_groups=[group])
     assert notified_hosts() == ["node1", "node3"]
-    site.call("DELETE", f"/ports/{other}")
+    harness.call("DELETE", f"/ports/{other}")
     assert notified_hosts() == ["node1", "node3"]
-    router = site.router(subnet)
-    router_host = site.admin("GET", f"/routers/{router['id']}/l3-agents").body["agents"][0]["host"]
+    router = harness.router(subnet)
+    router_host = harness.admin("GET", f"/routers/{router['id']}/l3-agents").body["agents"][0][
+        "host"
+    ]
     assert notified_hosts() == sorted({"node1", router_host})
 
 
 def test_host_behind_the_change_log_reads_its_state_again(
-    site: NetworkHarness, monkeypatch: pytest.MonkeyPatch
+    harness: NetworkHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The change log keeps only a limited number of entries."""
     monkeypatch.setattr(change_log, "CHANGES_MAX", 3)
-    site.host("node1")
-    snapshot = host_snapshot(site, "node1")
-    assert not needs_refresh(site, snapshot)
+    harness.host("node1")
+    snapshot = host_snapshot(harness, "node1")
+    assert not needs_refresh(harness, snapshot)
     for _ in range(3):
-        site.make("network", name="n")
-    assert not needs_refresh(site, snapshot)
+        harness.create("network", name="n")
+    assert not needs_refresh(harness, snapshot)
     for _ in range(4):
-        site.make("network", name="n")
-    assert needs_refresh(site, snapshot)
+        harness.create("network", name="n")
+    assert needs_refresh(harness, snapshot)
 
 
 def test_changes_are_visible_to_every_process(postgres: PostgresServer, tmp_path: Path) -> None:
     """A host that polls one process is notified of writes by another process."""
-    site = NetworkHarness(tmp_path, postgres.new_database())
-    other = Service(site.env, Database(site.database.url), site.service.policy, "")
-    site.host("node1")
-    snapshot = host_snapshot(site, "node1")
+    harness = NetworkHarness(tmp_path, postgres.new_database())
+    other = Service(harness.env, Database(harness.database.url), harness.service.policy, "")
+    harness.host("node1")
+    snapshot = host_snapshot(harness, "node1")
 
     def is_notified() -> bool:
-        return bool(site.run(other.changes.has_changed(snapshot.number, snapshot.resource_ids)))
+        return bool(harness.run(other.changes.has_changed(snapshot.number, snapshot.resource_ids)))
 
     assert not is_notified()
     bound = {"binding:host_id": "node1", "device_owner": "compute:nova"}
-    site.make("port", who="admin", network_id=site.network()[0]["id"], **bound)
+    harness.create("port", who="admin", network_id=harness.network()[0]["id"], **bound)
     assert is_notified()
-    site.run(other.database.close())
-    site.close()
+    harness.run(other.database.close())
+    harness.close()

@@ -29,7 +29,7 @@ BASE = ipaddress.IPv4Address("10.9.0.2")
 SEARCH_STATEMENTS = 32
 
 
-def insert_ports(site: NetworkHarness, subnet: Item, hosts: int, count: int) -> None:
+def insert_ports(harness: NetworkHarness, subnet: Item, hosts: int, count: int) -> None:
     """Insert guest ports and one DHCP port per host directly, as the API takes minutes."""
     port_rows, addresses = [], []
     for at in range(count + hosts):
@@ -38,7 +38,7 @@ def insert_ports(site: NetworkHarness, subnet: Item, hosts: int, count: int) -> 
         request = PortRequest(
             subnet["network_id"], owner, f"d{at}", PROJECTS["demo"], host=f"h{at % hosts}"
         )
-        row = ports.service_port_row(site.service, request)
+        row = ports.service_port_row(harness.service, request)
         port_rows.append(
             {**row, "mac_address": f"fa:16:3f:{at >> 16:02x}:{at >> 8 & 255:02x}:{at & 255:02x}"}
         )
@@ -46,17 +46,17 @@ def insert_ports(site: NetworkHarness, subnet: Item, hosts: int, count: int) -> 
         addresses += ports.address_rows(row["id"], [FixedIp(subnet["id"], text)])
 
     async def insert() -> None:
-        async with site.database.write() as db:
+        async with harness.database.write() as db:
             await rows.insert_all(db, ports.TABLE, port_rows)
             await rows.insert_all(db, ports.ADDRESSES, addresses)
 
-    site.run(insert())
+    harness.run(insert())
 
 
-def test_a_port_of_a_large_network_changes_quickly(site: NetworkHarness) -> None:
+def test_a_port_of_a_large_network_changes_quickly(harness: NetworkHarness) -> None:
     """Port changes cost about as much with 100 hosts and 10,000 ports as with three."""
     project_id = PROJECTS["demo"]
-    site.admin("PUT", f"/quotas/{project_id}", {"quota": {"port": -1}})
+    harness.admin("PUT", f"/quotas/{project_id}", {"quota": {"port": -1}})
 
     def life(network: Item) -> dict[str, tuple[float, int]]:
         """Return the CPU seconds and statement count of each kind of port change."""
@@ -68,18 +68,18 @@ def test_a_port_of_a_large_network_changes_quickly(site: NetworkHarness) -> None
             act: PortAction = lambda api, db, me: api.create_port(  # noqa: E731
                 db, me, network["id"], new, project_id=project_id
             )
-            port_id = in_transaction(site, act).id
+            port_id = in_transaction(harness, act).id
 
         def bind(host: str) -> None:
             new = Binding("server", "compute:nova", host)
-            in_transaction(site, lambda api, db, me: api.bind_port(db, me, port_id, new))
+            in_transaction(harness, lambda api, db, me: api.bind_port(db, me, port_id, new))
 
         changes: dict[str, Callable[[], object]] = {
             "create": lambda: create("h1"),
-            "rename": lambda: site.update("port", port_id, name="new"),
+            "rename": lambda: harness.update("port", port_id, name="new"),
             "bind": lambda: bind("h2"),
             "bind where none was": lambda: bind("new"),
-            "delete": lambda: site.call("DELETE", f"/ports/{port_id}"),
+            "delete": lambda: harness.call("DELETE", f"/ports/{port_id}"),
         }
         costs = {}
         for name, change in changes.items():
@@ -89,29 +89,29 @@ def test_a_port_of_a_large_network_changes_quickly(site: NetworkHarness) -> None
             costs[name] = time.process_time() - start_s, len(statements)
         return costs
 
-    small, subnet = site.network("10.9.0.0/16")
-    insert_ports(site, subnet, 3, 3)
+    small, subnet = harness.network("10.9.0.0/16")
+    insert_ports(harness, subnet, 3, 3)
     life(small)  # Warm up, so that one-time setup is not measured.
     before = life(small)
-    large, subnet = site.network("10.9.0.0/16")
-    insert_ports(site, subnet, HOSTS, PORTS)
+    large, subnet = harness.network("10.9.0.0/16")
+    insert_ports(harness, subnet, HOSTS, PORTS)
     for name, (seconds, count) in life(large).items():
         assert seconds < 5 * before[name][0], (name, seconds, before)
         assert count <= before[name][1] + SEARCH_STATEMENTS, (name, count, before)
 
 
 @pytest.mark.parametrize("cidr", ["10.9.0.0/22", "fd00:9::/64"])
-def test_the_lowest_free_addresses_are_found(either: NetworkHarness, cidr: str) -> None:
+def test_the_lowest_free_addresses_are_found(backend_harness: NetworkHarness, cidr: str) -> None:
     """The search matches a full scan in pools with and without gaps."""
     chance = random.Random(cidr)
-    _, subnet = either.network(cidr)
+    _, subnet = backend_harness.network(cidr)
     first = int(ipaddress.ip_network(cidr).network_address)
-    holder = either.make("port", network_id=subnet["network_id"], fixed_ips=[])["id"]
+    holder = backend_harness.create("port", network_id=subnet["network_id"], fixed_ips=[])["id"]
     net = ipaddress.ip_network(cidr)
 
     async def find_free(taken: set[int], space: AddressSpace, count: int) -> list[int]:
         choices = [FixedIp(subnet["id"], str(net[value - first])) for value in taken]
-        async with either.database.write() as db:
+        async with backend_harness.database.write() as db:
             await ports.put_addresses(db, holder, choices)
             ranges = await free_in(db, space, count)
         free_values = (value for low, high in ranges for value in range(low, high + 1))
@@ -126,4 +126,4 @@ def test_the_lowest_free_addresses_are_found(either: NetworkHarness, cidr: str) 
         ]
         for count in (1, 3, 450):
             space = AddressSpace(subnet["id"], net, pools)
-            assert either.run(find_free(taken, space, count)) == free[:count]
+            assert backend_harness.run(find_free(taken, space, count)) == free[:count]

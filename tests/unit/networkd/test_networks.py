@@ -10,15 +10,15 @@ TYPE, PHYSICAL = "provider:network_type", "provider:physical_network"
 SEGMENTATION_ID = "provider:segmentation_id"
 
 
-def test_a_network_has_the_documented_defaults(site: NetworkHarness) -> None:
+def test_a_network_has_the_documented_defaults(harness: NetworkHarness) -> None:
     """Provider attributes are hidden from the network's project."""
-    network = site.make("network", name="net")
+    network = harness.create("network", name="net")
     assert network["mtu"] == 1450
     assert network["status"] == "ACTIVE"
     assert network["port_security_enabled"]
     assert not network["shared"]
     assert TYPE not in network
-    admin_view = site.show("network", network["id"])
+    admin_view = harness.show("network", network["id"])
     assert (admin_view[TYPE], admin_view[SEGMENTATION_ID], admin_view[PHYSICAL]) == (
         "vxlan",
         1001,
@@ -31,22 +31,22 @@ def test_a_network_has_the_documented_defaults(site: NetworkHarness) -> None:
     [{"shared": True}, {"router:external": True}, {TYPE: "local"}, {SEGMENTATION_ID: 5}],
 )
 def test_attributes_affecting_other_projects_require_admin(
-    strict: NetworkHarness, attributes: dict[str, object]
+    shared_harness: NetworkHarness, attributes: dict[str, object]
 ) -> None:
     """Other users get a 403 in Neutron's error format."""
-    reply = strict.call("POST", "/networks", {"network": attributes})
+    reply = shared_harness.call("POST", "/networks", {"network": attributes})
     assert reply.status == 403
     assert reply.body["NeutronError"]["type"] == "PolicyNotAuthorized"
 
 
-def test_tunnel_ids_are_unique_and_reused_when_free(site: NetworkHarness) -> None:
+def test_tunnel_ids_are_unique_and_reused_when_free(harness: NetworkHarness) -> None:
     """The lowest free ID is allocated, and an ID in use is rejected."""
-    first, second = site.make("network"), site.make("network")
-    reply = site.admin("POST", "/networks", {"network": {TYPE: "vxlan", SEGMENTATION_ID: 1002}})
+    first, second = harness.create("network"), harness.create("network")
+    reply = harness.admin("POST", "/networks", {"network": {TYPE: "vxlan", SEGMENTATION_ID: 1002}})
     assert (reply.status, reply.body["NeutronError"]["type"]) == (409, "TunnelIdInUse")
-    assert site.call("DELETE", f"/networks/{first['id']}").status == 204
-    assert site.show("network", site.make("network")["id"])[SEGMENTATION_ID] == 1001
-    assert site.show("network", second["id"])[SEGMENTATION_ID] == 1002
+    assert harness.call("DELETE", f"/networks/{first['id']}").status == 204
+    assert harness.show("network", harness.create("network")["id"])[SEGMENTATION_ID] == 1001
+    assert harness.show("network", second["id"])[SEGMENTATION_ID] == 1002
 
 
 @pytest.mark.parametrize(
@@ -73,97 +73,97 @@ def test_tunnel_ids_are_unique_and_reused_when_free(site: NetworkHarness) -> Non
     ],
 )
 def test_invalid_network_attributes_return_400(
-    strict: NetworkHarness, attributes: dict[str, object]
+    shared_harness: NetworkHarness, attributes: dict[str, object]
 ) -> None:
     """The request is rejected even for an administrator."""
-    reply = strict.admin("POST", "/networks", {"network": attributes})
+    reply = shared_harness.admin("POST", "/networks", {"network": attributes})
     assert reply.status == 400, reply
     assert reply.body["NeutronError"]["message"]
 
 
-def test_a_physical_network_carries_one_flat_network(site: NetworkHarness) -> None:
+def test_a_physical_network_carries_one_flat_network(harness: NetworkHarness) -> None:
     """A second flat network is rejected with 409."""
-    site.outside()
+    harness.external_network()
     flat = {TYPE: "flat", PHYSICAL: "public"}
-    reply = site.admin("POST", "/networks", {"network": flat})
+    reply = harness.admin("POST", "/networks", {"network": flat})
     assert reply.body["NeutronError"]["type"] == "FlatNetworkInUse"
 
 
-def test_other_projects_see_only_shared_and_external_networks(site: NetworkHarness) -> None:
+def test_other_projects_see_only_shared_and_external_networks(harness: NetworkHarness) -> None:
     """Changes by other projects get 403 for visible networks and 404 for the rest."""
-    private = site.make("network")
-    shared = site.make("network", who="admin", shared=True)
-    external = site.outside()
-    visible_ids = {network["id"] for network in site.list("network", who="other")}
+    private = harness.create("network")
+    shared = harness.create("network", who="admin", shared=True)
+    external = harness.external_network()
+    visible_ids = {network["id"] for network in harness.list("network", who="other")}
     assert visible_ids == {shared["id"], external["id"]}
-    assert site.update("network", private["id"], who="other", name="x").status == 404
-    assert site.update("network", shared["id"], who="other", name="x").status == 403
-    assert site.call("DELETE", f"/networks/{external['id']}", who="other").status == 403
-    assert site.call("GET", f"/networks/{private['id']}", who="other").status == 404
+    assert harness.update("network", private["id"], who="other", name="x").status == 404
+    assert harness.update("network", shared["id"], who="other", name="x").status == 403
+    assert harness.call("DELETE", f"/networks/{external['id']}", who="other").status == 403
+    assert harness.call("GET", f"/networks/{private['id']}", who="other").status == 404
 
 
-def test_reader_role_is_read_only(site: NetworkHarness) -> None:
-    network = site.make("network")
-    assert site.call("GET", f"/networks/{network['id']}", who="demo:reader").status == 200
-    assert site.call("POST", "/networks", {"network": {}}, who="demo:reader").status == 403
-    assert site.call("DELETE", f"/networks/{network['id']}", who="demo:reader").status == 403
+def test_reader_role_is_read_only(harness: NetworkHarness) -> None:
+    network = harness.create("network")
+    assert harness.call("GET", f"/networks/{network['id']}", who="demo:reader").status == 200
+    assert harness.call("POST", "/networks", {"network": {}}, who="demo:reader").status == 403
+    assert harness.call("DELETE", f"/networks/{network['id']}", who="demo:reader").status == 403
 
 
-def test_bulk_create_is_atomic(site: NetworkHarness) -> None:
+def test_bulk_create_is_atomic(harness: NetworkHarness) -> None:
     """One invalid network fails the whole request."""
-    reply = site.call("POST", "/networks", {"networks": [{"name": "a"}, {"name": "b"}]})
+    reply = harness.call("POST", "/networks", {"networks": [{"name": "a"}, {"name": "b"}]})
     assert [network["name"] for network in reply.body["networks"]] == ["a", "b"]
     bad = {"networks": [{"name": "c"}, {"mtu": -1}]}
-    assert site.call("POST", "/networks", bad).status == 400
-    assert len(site.list("network")) == 2
+    assert harness.call("POST", "/networks", bad).status == 400
+    assert len(harness.list("network")) == 2
 
 
-def test_network_in_use_cannot_be_deleted(site: NetworkHarness) -> None:
+def test_network_in_use_cannot_be_deleted(harness: NetworkHarness) -> None:
     """User ports block the deletion, but the network's DHCP ports do not."""
-    host = site.host()
-    net, _ = site.network()
-    port = site.make("port", network_id=net["id"])
-    reply = site.call("DELETE", f"/networks/{net['id']}")
+    host = harness.host()
+    net, _ = harness.network()
+    port = harness.create("port", network_id=net["id"])
+    reply = harness.call("DELETE", f"/networks/{net['id']}")
     assert (reply.status, reply.body["NeutronError"]["type"]) == (409, "NetworkInUse")
-    site.update("port", port["id"], who="admin", **{"binding:host_id": host})
-    assert site.call("DELETE", f"/ports/{port['id']}").status == 204
-    assert site.call("DELETE", f"/networks/{net['id']}").status == 204
-    assert site.list("subnet") == []
+    harness.update("port", port["id"], who="admin", **{"binding:host_id": host})
+    assert harness.call("DELETE", f"/ports/{port['id']}").status == 204
+    assert harness.call("DELETE", f"/networks/{net['id']}").status == 204
+    assert harness.list("subnet") == []
 
 
-def test_shared_network_in_use_cannot_be_unshared(site: NetworkHarness) -> None:
+def test_shared_network_in_use_cannot_be_unshared(harness: NetworkHarness) -> None:
     """The update fails with 409 (InvalidSharedSetting)."""
-    net = site.make("network", who="admin", shared=True)
-    site.make("port", who="other", network_id=net["id"])
-    reply = site.update("network", net["id"], who="admin", shared=False)
+    net = harness.create("network", who="admin", shared=True)
+    harness.create("port", who="other", network_id=net["id"])
+    reply = harness.update("network", net["id"], who="admin", shared=False)
     assert reply.body["NeutronError"]["type"] == "InvalidSharedSetting"
 
 
-def test_revision_number_guards_changes(site: NetworkHarness) -> None:
+def test_revision_number_guards_changes(harness: NetworkHarness) -> None:
     """A mismatched If-Match gives 412, and every change increases the revision."""
-    net = site.make("network")
+    net = harness.create("network")
     path, body = f"/networks/{net['id']}", {"network": {"name": "x"}}
     mismatched = {"If-Match": f"revision_number={net['revision_number'] + 7}"}
-    assert site.call("PUT", path, body, headers=mismatched).status == 412
+    assert harness.call("PUT", path, body, headers=mismatched).status == 412
     matching = {"If-Match": f"revision_number={net['revision_number']}"}
-    changed = site.call("PUT", path, body, headers=matching)
+    changed = harness.call("PUT", path, body, headers=matching)
     assert changed.body["network"]["revision_number"] > net["revision_number"]
-    assert site.call("DELETE", path, headers=matching).status == 412
+    assert harness.call("DELETE", path, headers=matching).status == 412
 
 
-def test_deleting_external_network_deletes_unused_floating_ips(site: NetworkHarness) -> None:
+def test_deleting_external_network_deletes_unused_floating_ips(harness: NetworkHarness) -> None:
     """Only associated floating IPs block the deletion."""
-    external = site.outside()
-    site.make("floatingip", floating_network_id=external["id"])
-    assert site.admin("DELETE", f"/networks/{external['id']}").status == 204
-    assert site.list("floatingip", who="admin") == []
+    external = harness.external_network()
+    harness.create("floatingip", floating_network_id=external["id"])
+    assert harness.admin("DELETE", f"/networks/{external['id']}").status == 204
+    assert harness.list("floatingip", who="admin") == []
 
 
-def test_project_id_and_tenant_id_are_aliases(site: NetworkHarness) -> None:
+def test_project_id_and_tenant_id_are_aliases(harness: NetworkHarness) -> None:
     """Only administrators and services may act for other projects."""
     other = {"network": {"project_id": "e" * 32}}
-    assert site.call("POST", "/networks", other).status == 400
-    network = site.admin("POST", "/networks", other).body["network"]
+    assert harness.call("POST", "/networks", other).status == 400
+    network = harness.admin("POST", "/networks", other).body["network"]
     assert network["tenant_id"] == network["project_id"] == "e" * 32
     conflicting = {"network": {"project_id": "e" * 32, "tenant_id": "d" * 32}}
-    assert site.admin("POST", "/networks", conflicting).status == 400
+    assert harness.admin("POST", "/networks", conflicting).status == 400

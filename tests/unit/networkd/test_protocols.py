@@ -32,13 +32,13 @@ def test_every_accepted_protocol_is_rendered(version: int) -> None:
             assert groups.match(rule, {}) == f"{family}meta l4proto {number} ", text
 
 
-def test_synonyms_are_duplicates(site: NetworkHarness) -> None:
-    group_id = site.make("security_group", name="web")["id"]
+def test_synonyms_are_duplicates(harness: NetworkHarness) -> None:
+    group_id = harness.create("security_group", name="web")["id"]
 
     def add(protocol: str | int | None, ethertype: str) -> int:
         rule = {"security_group_id": group_id, "direction": "ingress"}
         body = {"security_group_rule": rule | {"protocol": protocol, "ethertype": ethertype}}
-        return site.call("POST", "/security-group-rules", body).status
+        return harness.call("POST", "/security-group-rules", body).status
 
     for ethertype, first, *synonyms in (
         ("IPv4", None, "any"),

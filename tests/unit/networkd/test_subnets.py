@@ -9,29 +9,29 @@ import pytest
 from tests.support.network_harness import NetworkHarness
 
 
-def create_subnet_error(site: NetworkHarness, **attributes: Any) -> str:
+def create_subnet_error(harness: NetworkHarness, **attributes: Any) -> str:
     """Try to create a subnet, and return the status and type of the error."""
-    reply = site.call("POST", "/subnets", {"subnet": {"ip_version": 4, **attributes}})
+    reply = harness.call("POST", "/subnets", {"subnet": {"ip_version": 4, **attributes}})
     assert reply.status in {400, 409}, reply
     return f"{reply.status} {reply.body['NeutronError']['type']}"
 
 
-def test_gateway_and_pools_are_derived_from_cidr(site: NetworkHarness) -> None:
+def test_gateway_and_pools_are_derived_from_cidr(harness: NetworkHarness) -> None:
     """The gateway is the first address and the pool the rest. Host bits are dropped."""
-    _, subnet = site.network("10.0.0.9/29")
+    _, subnet = harness.network("10.0.0.9/29")
     assert subnet["cidr"] == "10.0.0.8/29"
     assert subnet["gateway_ip"] == "10.0.0.9"
     assert subnet["allocation_pools"] == [{"start": "10.0.0.10", "end": "10.0.0.14"}]
 
 
-def test_gateway_in_the_middle_splits_the_pool(site: NetworkHarness) -> None:
+def test_gateway_in_the_middle_splits_the_pool(harness: NetworkHarness) -> None:
     """Without a gateway, the pool covers the whole subnet."""
-    net, subnet = site.network("10.0.0.0/28", gateway_ip="10.0.0.5")
+    net, subnet = harness.network("10.0.0.0/28", gateway_ip="10.0.0.5")
     assert subnet["allocation_pools"] == [
         {"start": "10.0.0.1", "end": "10.0.0.4"},
         {"start": "10.0.0.6", "end": "10.0.0.14"},
     ]
-    no_gateway = site.make(
+    no_gateway = harness.create(
         "subnet", network_id=net["id"], cidr="10.1.0.0/28", ip_version=4, gateway_ip=None
     )
     assert no_gateway["allocation_pools"] == [{"start": "10.1.0.1", "end": "10.1.0.14"}]
@@ -82,11 +82,11 @@ def test_gateway_in_the_middle_splits_the_pool(site: NetworkHarness) -> None:
     ],
 )
 def test_invalid_subnets_are_rejected(
-    strict: NetworkHarness, attributes: dict[str, Any], kind: str
+    shared_harness: NetworkHarness, attributes: dict[str, Any], kind: str
 ) -> None:
     """The error type is the name of Neutron's exception."""
-    net, _ = strict.network()
-    assert create_subnet_error(strict, network_id=net["id"], **attributes) == kind
+    net, _ = shared_harness.network()
+    assert create_subnet_error(shared_harness, network_id=net["id"], **attributes) == kind
 
 
 @pytest.mark.parametrize(
@@ -99,27 +99,29 @@ def test_invalid_subnets_are_rejected(
     ],
 )
 def test_inconsistent_ipv6_modes_return_400(
-    strict: NetworkHarness, attributes: dict[str, Any]
+    shared_harness: NetworkHarness, attributes: dict[str, Any]
 ) -> None:
-    net, _ = strict.network()
+    net, _ = shared_harness.network()
     subnet_body = {"cidr": "fd00:0:0:2::/64", "ip_version": 6, **attributes}
-    assert create_subnet_error(strict, network_id=net["id"], **subnet_body).startswith("400")
+    assert create_subnet_error(shared_harness, network_id=net["id"], **subnet_body).startswith(
+        "400"
+    )
 
 
-def test_subnet_with_allocated_addresses_cannot_be_deleted(site: NetworkHarness) -> None:
-    net, subnet = site.network()
-    port = site.make("port", network_id=net["id"])
-    reply = site.call("DELETE", f"/subnets/{subnet['id']}")
+def test_subnet_with_allocated_addresses_cannot_be_deleted(harness: NetworkHarness) -> None:
+    net, subnet = harness.network()
+    port = harness.create("port", network_id=net["id"])
+    reply = harness.call("DELETE", f"/subnets/{subnet['id']}")
     assert (reply.status, reply.body["NeutronError"]["type"]) == (409, "SubnetInUse")
-    site.call("DELETE", f"/ports/{port['id']}")
-    assert site.call("DELETE", f"/subnets/{subnet['id']}").status == 204
+    harness.call("DELETE", f"/ports/{port['id']}")
+    assert harness.call("DELETE", f"/subnets/{subnet['id']}").status == 204
 
 
-def test_new_slaac_subnet_assigns_addresses_to_existing_ports(site: NetworkHarness) -> None:
+def test_new_slaac_subnet_assigns_addresses_to_existing_ports(harness: NetworkHarness) -> None:
     """The ports lose those addresses when the subnet is deleted."""
-    net, _ = site.network()
-    port = site.make("port", network_id=net["id"], who="demo")
-    ipv6_subnet = site.make(
+    net, _ = harness.network()
+    port = harness.create("port", network_id=net["id"], who="demo")
+    ipv6_subnet = harness.create(
         "subnet",
         network_id=net["id"],
         cidr="fd00::/64",
@@ -127,34 +129,34 @@ def test_new_slaac_subnet_assigns_addresses_to_existing_ports(site: NetworkHarne
         ipv6_ra_mode="slaac",
         ipv6_address_mode="slaac",
     )
-    assert len(site.show("port", port["id"])["fixed_ips"]) == 2
-    later = site.make("port", network_id=net["id"])
+    assert len(harness.show("port", port["id"])["fixed_ips"]) == 2
+    later = harness.create("port", network_id=net["id"])
     assert later["fixed_ips"][1]["ip_address"].startswith("fd00::")
-    assert site.call("DELETE", f"/subnets/{ipv6_subnet['id']}").status == 204
-    assert len(site.show("port", port["id"])["fixed_ips"]) == 1
+    assert harness.call("DELETE", f"/subnets/{ipv6_subnet['id']}").status == 204
+    assert len(harness.show("port", port["id"])["fixed_ips"]) == 1
 
 
-def test_gateway_ip_used_by_router_cannot_be_changed(site: NetworkHarness) -> None:
-    _, subnet = site.network()
-    site.router(subnet)
-    reply = site.update("subnet", subnet["id"], gateway_ip="10.0.0.254")
+def test_gateway_ip_used_by_router_cannot_be_changed(harness: NetworkHarness) -> None:
+    _, subnet = harness.network()
+    harness.router(subnet)
+    reply = harness.update("subnet", subnet["id"], gateway_ip="10.0.0.254")
     assert reply.body["NeutronError"]["type"] == "GatewayIpInUse"
-    assert site.update("subnet", subnet["id"], name="x", enable_dhcp=False).status == 200
+    assert harness.update("subnet", subnet["id"], name="x", enable_dhcp=False).status == 200
 
 
-def test_pools_and_gateway_can_be_updated_together(site: NetworkHarness) -> None:
+def test_pools_and_gateway_can_be_updated_together(harness: NetworkHarness) -> None:
     """A gateway inside a pool is rejected."""
-    _, subnet = site.network()
-    clash = site.update("subnet", subnet["id"], gateway_ip="10.0.0.9")
+    _, subnet = harness.network()
+    clash = harness.update("subnet", subnet["id"], gateway_ip="10.0.0.9")
     assert clash.status == 409
     pools = [{"start": "10.0.0.20", "end": "10.0.0.30"}]
-    changed = site.update("subnet", subnet["id"], gateway_ip="10.0.0.9", allocation_pools=pools)
+    changed = harness.update("subnet", subnet["id"], gateway_ip="10.0.0.9", allocation_pools=pools)
     assert changed.body["subnet"]["allocation_pools"] == pools
 
 
-def test_subnets_are_allocated_from_subnet_pools(site: NetworkHarness) -> None:
+def test_subnets_are_allocated_from_subnet_pools(harness: NetworkHarness) -> None:
     """A subnet gets the lowest free or the requested prefix, within the pool's limits."""
-    pool = site.make(
+    pool = harness.create(
         "subnetpool",
         name="p",
         prefixes=["10.8.0.0/17", "10.8.128.0/17"],
@@ -162,36 +164,41 @@ def test_subnets_are_allocated_from_subnet_pools(site: NetworkHarness) -> None:
         min_prefixlen=24,
     )
     assert pool["prefixes"] == ["10.8.0.0/16"]
-    net = site.make("network")
+    net = harness.create("network")
     subnet_body = {"network_id": net["id"], "ip_version": 4, "subnetpool_id": pool["id"]}
-    assert site.make("subnet", **subnet_body)["cidr"] == "10.8.0.0/26"
-    assert site.make("subnet", **subnet_body, prefixlen=24)["cidr"] == "10.8.1.0/24"
-    assert site.make("subnet", **subnet_body)["cidr"] == "10.8.0.64/26"
+    assert harness.create("subnet", **subnet_body)["cidr"] == "10.8.0.0/26"
+    assert harness.create("subnet", **subnet_body, prefixlen=24)["cidr"] == "10.8.1.0/24"
+    assert harness.create("subnet", **subnet_body)["cidr"] == "10.8.0.64/26"
     assert (
-        create_subnet_error(site, **subnet_body, cidr="10.8.1.0/25") == "409 SubnetAllocationError"
+        create_subnet_error(harness, **subnet_body, cidr="10.8.1.0/25")
+        == "409 SubnetAllocationError"
     )
     assert (
-        create_subnet_error(site, **subnet_body, prefixlen=20)
+        create_subnet_error(harness, **subnet_body, prefixlen=20)
         == "400 MinPrefixSubnetAllocationError"
     )
-    reply = site.call("DELETE", f"/subnetpools/{pool['id']}")
+    reply = harness.call("DELETE", f"/subnetpools/{pool['id']}")
     assert reply.body["NeutronError"]["type"] == "SubnetPoolInUse"
 
 
-def test_subnet_pool_quota_and_prefix_updates(site: NetworkHarness) -> None:
+def test_subnet_pool_quota_and_prefix_updates(harness: NetworkHarness) -> None:
     """The quota limits addresses per project, and prefixes in use cannot be removed."""
-    pool = site.make("subnetpool", name="p", prefixes=["10.8.0.0/16"], default_quota=256)
-    net = site.make("network")
+    pool = harness.create("subnetpool", name="p", prefixes=["10.8.0.0/16"], default_quota=256)
+    net = harness.create("network")
     subnet_body = {"network_id": net["id"], "ip_version": 4, "subnetpool_id": pool["id"]}
-    site.make("subnet", **subnet_body, prefixlen=24)
-    assert create_subnet_error(site, **subnet_body, prefixlen=30) == "409 SubnetPoolQuotaExceeded"
+    harness.create("subnet", **subnet_body, prefixlen=24)
+    assert (
+        create_subnet_error(harness, **subnet_body, prefixlen=30) == "409 SubnetPoolQuotaExceeded"
+    )
     path = f"/subnetpools/{pool['id']}"
-    added = site.call("PUT", f"{path}/add_prefixes", {"prefixes": ["10.9.0.0/16"]})
+    added = harness.call("PUT", f"{path}/add_prefixes", {"prefixes": ["10.9.0.0/16"]})
     assert added.body["prefixes"] == ["10.8.0.0/15"]
-    assert site.call("PUT", f"{path}/remove_prefixes", {"prefixes": ["10.8.0.0/24"]}).status == 400
-    rest = site.call("PUT", f"{path}/remove_prefixes", {"prefixes": ["10.9.0.0/16"]})
+    assert (
+        harness.call("PUT", f"{path}/remove_prefixes", {"prefixes": ["10.8.0.0/24"]}).status == 400
+    )
+    rest = harness.call("PUT", f"{path}/remove_prefixes", {"prefixes": ["10.9.0.0/16"]})
     assert rest.body["prefixes"] == ["10.8.0.0/16"]
-    assert site.update("subnetpool", pool["id"], prefixes=["10.8.0.0/17"]).status == 400
+    assert harness.update("subnetpool", pool["id"], prefixes=["10.8.0.0/17"]).status == 400
 
 
 @pytest.mark.parametrize(
@@ -206,17 +213,17 @@ def test_subnet_pool_quota_and_prefix_updates(site: NetworkHarness) -> None:
     ],
 )
 def test_invalid_subnet_pools_return_400(
-    strict: NetworkHarness, attributes: dict[str, Any]
+    shared_harness: NetworkHarness, attributes: dict[str, Any]
 ) -> None:
     body = {"subnetpool": {"name": "p", **attributes}}
-    assert strict.call("POST", "/subnetpools", body).status == 400
+    assert shared_harness.call("POST", "/subnetpools", body).status == 400
 
 
-def test_only_network_owner_can_create_subnets(site: NetworkHarness) -> None:
+def test_only_network_owner_can_create_subnets(harness: NetworkHarness) -> None:
     """A shared network returns 403, and an invisible one returns 404."""
-    shared = site.make("network", who="admin", shared=True)
+    shared = harness.create("network", who="admin", shared=True)
     body = {"subnet": {"network_id": shared["id"], "cidr": "10.3.0.0/24", "ip_version": 4}}
-    assert site.call("POST", "/subnets", body).status == 403
-    hidden = site.make("network", who="other")
+    assert harness.call("POST", "/subnets", body).status == 403
+    hidden = harness.create("network", who="other")
     body["subnet"]["network_id"] = hidden["id"]
-    assert site.call("POST", "/subnets", body).status == 404
+    assert harness.call("POST", "/subnets", body).status == 404

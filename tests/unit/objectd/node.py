@@ -65,12 +65,12 @@ class Node:
         self.world = world
         self.disk_state = DiskState(random.Random(3), world.faults, CAPACITY)
         self.index: Any = MemoryIndex() if index is None else index
-        self.kept = epoch_since_zero()
+        self.saved_epoch = epoch_since_zero()
 
     async def start(self) -> Node:
         self.disk = SimDisk(self.disk_state)
         self.device = Device(self.world.env(), self.disk, self.index, IDENTITY)
-        placement = Placement(self.kept, self._keep)
+        placement = Placement(self.saved_epoch, self._keep)
         self.server = ObjectServer(self.world.env(), KEY, {0: self.device}, placement)
         await self.server.frames.listen(ADDRESS)
         self.link = Link(self.world.env(), ADDRESS, KEY)
@@ -78,7 +78,7 @@ class Node:
         return self
 
     def _keep(self, epoch: Epoch) -> None:
-        self.kept = epoch
+        self.saved_epoch = epoch
 
     async def restart(self, *, power_loss: bool = False) -> None:
         self.disk.dead = True

@@ -26,13 +26,13 @@ def test_device_is_admitted_once_its_ring_can_be_stored() -> None:
     async def main(world: World) -> None:
         node = await Node(world).start()
         node.device.adopt_ring(JOINT)
-        node.kept = FIRST
+        node.saved_epoch = FIRST
         persist, node._keep = node._keep, raise_disk_full
         await node.restart()
         assert (await node.read(b"n")).status == wire.FAILED
         node.server.ring.placement._persist = persist
         await asyncio.sleep(10)
-        assert node.kept.number == JOINT.number
+        assert node.saved_epoch.number == JOINT.number
         assert node.server.devices == {0: node.device}
 
     run(main)
@@ -49,7 +49,7 @@ def test_damaged_obsolete_ring_does_not_block_a_device() -> None:
         node = await Node(world).start()
         node.device.adopt_ring(FIRST)
         node.disk_state.files[RING][40] ^= 1
-        node.kept = JOINT
+        node.saved_epoch = JOINT
         await node.restart()
         await asyncio.sleep(1)
         assert node.device.log.failed is None
@@ -66,7 +66,7 @@ def test_device_with_lost_newer_ring_waits_for_its_process() -> None:
         node = await Node(world).start()
         node.device.adopt_ring(JOINT)
         node.disk.remove(RING)
-        node.kept = FIRST
+        node.saved_epoch = FIRST
         await node.restart()
         await asyncio.sleep(20)
         assert node.server.devices == {}

@@ -143,11 +143,11 @@ READS = BY_ACL | BY_POLICY | {"static web index": swift("GET", "dir/", who="")}
 
 def prepare(cloud: Harness, rule: str) -> None:
     cloud.run(store_object(cloud, b"public", PUBLIC))
-    site = b"<WebsiteConfiguration><IndexDocument><Suffix>index.html</Suffix></IndexDocument>"
+    harness = b"<WebsiteConfiguration><IndexDocument><Suffix>index.html</Suffix></IndexDocument>"
     manifest = json.dumps([{"path": f"/bkt/{KEY}"}]).encode()
     replies = [
         cloud.s3("PUT", "mine", who="other"),
-        cloud.s3("PUT", "bkt?website", body=site + b"</WebsiteConfiguration>"),
+        cloud.s3("PUT", "bkt?website", body=harness + b"</WebsiteConfiguration>"),
         cloud.s3("PUT", "bkt?acl", {"x-amz-acl": "public-read"}),
         cloud.swift("PUT", "bkt/slo?multipart-manifest=put", body=manifest),
         cloud.swift("PUT", "bkt/dlo", {"x-object-manifest": "bkt/dir/i"}),

@@ -159,7 +159,7 @@ def test_copy_object_rejects_a_range(cloud):
 
 
 @pytest.fixture
-def site(cloud):
+def harness(cloud):
     settings = {"web-listings": "true", "web-error": "error.html", "temp-url-key": TEMP_URL_KEY}
     cloud.configure({f"meta:{name}": value for name, value in settings.items()})
     for name in ("dir/one", "dir/sub/two", "secret", "404error.html"):
@@ -167,27 +167,27 @@ def site(cloud):
     return cloud
 
 
-def test_a_prefix_temp_url_opens_static_web_listings(site):
+def test_a_prefix_temp_url_opens_static_web_listings(harness):
     query = temp_url_query("GET", "dir/", is_prefix=True)
-    page = site.swift("GET", f"bkt/dir/{query}", who="")
+    page = harness.swift("GET", f"bkt/dir/{query}", who="")
     assert (page.status, page.headers["content-disposition"]) == (200, "inline")
     links = [unescape(link) for link in re.findall(r'<a href="(.*?)"', page.body.decode())]
     assert links == [f"./sub/{query}", f"./one{query}"]
-    assert b'href="../?' in site.swift("GET", f"bkt/dir/sub/{query}", who="").body
-    site.configure({"meta:web-index": "two"})
-    assert site.swift("GET", f"bkt/dir/sub/{query}", who="").body == b"dir/sub/two"
+    assert b'href="../?' in harness.swift("GET", f"bkt/dir/sub/{query}", who="").body
+    harness.configure({"meta:web-index": "two"})
+    assert harness.swift("GET", f"bkt/dir/sub/{query}", who="").body == b"dir/sub/two"
     everything = temp_url_query("GET", "", is_prefix=True)
-    assert b"secret" in site.swift("GET", f"bkt/{everything}", who="").body
+    assert b"secret" in harness.swift("GET", f"bkt/{everything}", who="").body
 
 
-def test_a_prefix_temp_url_opens_nothing_outside_its_prefix(site):
+def test_a_prefix_temp_url_opens_nothing_outside_its_prefix(harness):
     query = temp_url_query("GET", "dir/", is_prefix=True)
     for path in ("bkt/", "bkt/secret"):
-        assert site.swift("GET", path + query, who="").status == 401
-    assert b"404error.html" not in site.swift("GET", f"bkt/dir/none/{query}", who="").body
-    assert site.swift("GET", "bkt/dir/" + temp_url_query("GET", "dir/"), who="").status == 404
-    site.set_policy(deny("s3:ListBucket"))
-    assert site.swift("GET", f"bkt/dir/{query}", who="").status == 401
+        assert harness.swift("GET", path + query, who="").status == 401
+    assert b"404error.html" not in harness.swift("GET", f"bkt/dir/none/{query}", who="").body
+    assert harness.swift("GET", "bkt/dir/" + temp_url_query("GET", "dir/"), who="").status == 404
+    harness.set_policy(deny("s3:ListBucket"))
+    assert harness.swift("GET", f"bkt/dir/{query}", who="").status == 401
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "POST", "DELETE"])

@@ -6,21 +6,21 @@ import itertools
 
 import pytest
 
-from tests.unit.proxy_s3.s3_harness import Site
+from tests.unit.proxy_s3.s3_harness import S3Harness
 
 _COUNT = itertools.count(1)
 
 
 @pytest.fixture(scope="session")
-def site():
-    running = Site()
+def harness():
+    running = S3Harness()
     yield running
     running.stop()
 
 
 @pytest.fixture(scope="session")
-def s3(site):
-    return site.client()
+def s3(harness):
+    return harness.client()
 
 
 @pytest.fixture

@@ -82,8 +82,8 @@ def signed_fields(
     return [*fields, *extra.items(), ("policy", policy)]
 
 
-def post_form(site, bucket, body, content_type=FORM_CONTENT_TYPE):
-    wire = site.signer.sign(
+def post_form(harness, bucket, body, content_type=FORM_CONTENT_TYPE):
+    wire = harness.signer.sign(
         "POST",
         f"/{bucket}",
         headers={"content-type": content_type},
@@ -92,7 +92,7 @@ def post_form(site, bucket, body, content_type=FORM_CONTENT_TYPE):
         place=NONE,
     )
     del wire.headers["x-amz-content-sha256"]
-    return site.send(wire)
+    return harness.send(wire)
 
 
 def outcome(response) -> tuple[int, str]:

@@ -51,7 +51,7 @@ class HttpResponse(NamedTuple):
         return self.xml("Error").value(name)
 
 
-class Site:
+class S3Harness:
     """A running S3 endpoint whose `store` is the model store."""
 
     def __init__(self, store=None, **options) -> None:

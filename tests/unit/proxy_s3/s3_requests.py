@@ -24,7 +24,7 @@ def set_policy(s3, bucket, *statements):
     s3.put_bucket_policy(Bucket=bucket, Policy=text)
 
 
-def store_object(site, bucket, name, body, draft):
+def store_object(harness, bucket, name, body, draft):
     async def pieces():
         for piece in (body,):
             yield piece
@@ -34,7 +34,7 @@ def store_object(site, bucket, name, body, draft):
         return draft
 
     where = ObjectName("AUTH_admin", bucket, name)
-    return site.run(site.store.put_object(where, pieces(), finish))
+    return harness.run(harness.store.put_object(where, pieces(), finish))
 
 
 class Upload:

@@ -47,9 +47,9 @@ def grants_of(response):
     }
 
 
-def bucket_attributes(site, bucket):
+def bucket_attributes(harness, bucket):
     """Return the stored attributes of a bucket."""
-    return site.run(site.store.get_container(CREDENTIALS.account, bucket)).attributes
+    return harness.run(harness.store.get_container(CREDENTIALS.account, bucket)).attributes
 
 
 def test_policy_is_returned_unchanged(s3, bucket):
@@ -74,16 +74,16 @@ def test_malformed_policy_is_rejected(s3, bucket, text):
     assert client_error(s3.get_bucket_policy, Bucket=bucket) == ("NoSuchBucketPolicy", 404)
 
 
-def test_policy_with_unknown_principal_is_rejected(s3, site, bucket):
+def test_policy_with_unknown_principal_is_rejected(s3, harness, bucket):
     """Otherwise a Deny with a wrong principal would not restrict the intended one."""
-    site.gate.absent.add("PROJECT_ID")
+    harness.gate.absent.add("PROJECT_ID")
     for principal in ("PROJECT_ID", "arn:aws:iam::PROJECT_ID:user/sam"):
         params = {"Bucket": bucket, "Policy": policy(bucket, {"AWS": ["other", principal]})}
         with pytest.raises(ClientError, match=f"Invalid principal in policy: {principal}$"):
             s3.put_bucket_policy(**params)
 
 
-def test_acls_are_set_by_canned_name_header_and_document(s3, site, bucket):
+def test_acls_are_set_by_canned_name_header_and_document(s3, harness, bucket):
     """This holds for buckets and objects, and a private ACL is stored as no ACL."""
     owner_id = canonical_id(CREDENTIALS.account)
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", Metadata={"a": "b"})
@@ -108,7 +108,7 @@ def test_acls_are_set_by_canned_name_header_and_document(s3, site, bucket):
         assert client_error(put, **name, GrantRead="emailAddress=a@b.c") == ("NotImplemented", 501)
         document["Owner"] = {"ID": OTHER}
         assert client_error(put, **name, AccessControlPolicy=document) == ("AccessDenied", 403)
-    assert "s3:acl" not in bucket_attributes(site, bucket)
+    assert "s3:acl" not in bucket_attributes(harness, bucket)
     assert s3.head_object(Bucket=bucket, Key="k")["Metadata"] == {"a": "b"}
 
 
@@ -125,19 +125,19 @@ def test_acls_are_set_by_canned_name_header_and_document(s3, site, bucket):
         ),
     ],
 )
-def test_malformed_acl_is_rejected(site, bucket, body):
+def test_malformed_acl_is_rejected(harness, bucket, body):
     """Every kind of defect produces MalformedACLError."""
     text = body.format(own=canonical_id(CREDENTIALS.account)).encode()
-    response = site.call("PUT", f"/{bucket}", ["acl"], body=text)
+    response = harness.call("PUT", f"/{bucket}", ["acl"], body=text)
     assert (response.status, response.code) == (400, "MalformedACLError")
 
 
-def test_acl_with_too_many_grants_is_rejected(site, bucket):
+def test_acl_with_too_many_grants_is_rejected(harness, bucket):
     """The limit is 100 grants."""
     grants = ", ".join(f"id={number:064x}" for number in range(101))
-    response = site.call("PUT", f"/{bucket}", ["acl"], {"x-amz-grant-read": grants})
+    response = harness.call("PUT", f"/{bucket}", ["acl"], {"x-amz-grant-read": grants})
     assert (response.status, response.code) == (400, "MalformedACLError")
-    response = site.call("PUT", f"/{bucket}", ["acl"], {"x-amz-acl": "private"}, b"<x/>")
+    response = harness.call("PUT", f"/{bucket}", ["acl"], {"x-amz-acl": "private"}, b"<x/>")
     assert response.code == "UnexpectedContent"
 
 
@@ -220,19 +220,19 @@ def test_public_access_block_rejects_and_hides_public_grants(s3, bucket):
         ("<BlockPublicAcls>maybe</BlockPublicAcls>", "MalformedXML"),
     ],
 )
-def test_public_access_block_without_valid_flag_is_rejected(site, bucket, inner, code):
+def test_public_access_block_without_valid_flag_is_rejected(harness, bucket, inner, code):
     """This matches Amazon S3."""
     body = f"<PublicAccessBlockConfiguration>{inner}</PublicAccessBlockConfiguration>".encode()
-    assert site.call("PUT", f"/{bucket}", ["publicAccessBlock"], body=body).code == code
+    assert harness.call("PUT", f"/{bucket}", ["publicAccessBlock"], body=body).code == code
 
 
-def test_bucket_is_created_with_acl_and_ownership(s3, site):
+def test_bucket_is_created_with_acl_and_ownership(s3, harness):
     """Creating the bucket again changes neither setting."""
     s3.create_bucket(Bucket="opened", ACL="public-read", ObjectOwnership="ObjectWriter")
-    before = dict(bucket_attributes(site, "opened"))
+    before = dict(bucket_attributes(harness, "opened"))
     assert {"s3:acl", "s3:ownership"} <= set(before)
     s3.create_bucket(Bucket="opened", ACL="public-read-write")
-    assert bucket_attributes(site, "opened") == before
+    assert bucket_attributes(harness, "opened") == before
     create = s3.create_bucket
     conflicting = {
         "Bucket": "closed",
@@ -244,14 +244,14 @@ def test_bucket_is_created_with_acl_and_ownership(s3, site):
     assert client_error(s3.head_bucket, Bucket="closed")[1] == 404
 
 
-def test_bucket_records_that_other_accounts_could_write(s3, site, bucket):
+def test_bucket_records_that_other_accounts_could_write(s3, harness, bucket):
     """The flag is permanent, because their objects outlive the permission."""
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket))
     s3.put_bucket_acl(Bucket=bucket, ACL="public-read")
-    assert "s3:foreign-writes" not in bucket_attributes(site, bucket)
+    assert "s3:foreign-writes" not in bucket_attributes(harness, bucket)
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket, {"AWS": "other"}, "s3:Put*"))
     s3.delete_bucket_policy(Bucket=bucket)
-    assert "s3:foreign-writes" in bucket_attributes(site, bucket)
+    assert "s3:foreign-writes" in bucket_attributes(harness, bucket)
 
 
 @pytest.mark.parametrize(
@@ -265,48 +265,48 @@ def test_bucket_records_that_other_accounts_could_write(s3, site, bucket):
     ],
 )
 def test_owner_of_cross_account_upload_follows_bucket_setting(
-    s3, site, bucket, setting, canned, expected
+    s3, harness, bucket, setting, canned, expected
 ):
     """The owner depends on the object ownership setting and the upload's ACL."""
     rules = {"Rules": [{"ObjectOwnership": setting}]}
     s3.put_bucket_ownership_controls(Bucket=bucket, OwnershipControls=rules)
     headers = {b"x-amz-acl": canned.encode()} if canned else {}
     call = Call(
-        site.store,
-        site.env,
+        harness.store,
+        harness.env,
         Target(bucket, "k"),
         identity=Identity("sam", "AUTH_other"),
         verified=unsigned({}),
-        quotas=Quotas(site.store),
+        quotas=Quotas(harness.store),
     )
-    call.location = site.run(BucketDirectory(site.env, site.store).find(bucket))
+    call.location = harness.run(BucketDirectory(harness.env, harness.store).find(bucket))
     assert access.new_object_attributes(call, headers) == expected
 
 
-def test_expected_owner_accepts_twelve_digit_account_id(site):
+def test_expected_owner_accepts_twelve_digit_account_id(harness):
     """`--expected-bucket-owner` accepts the ID from `aws sts get-caller-identity`."""
     call = Call(
-        site.store,
-        site.env,
+        harness.store,
+        harness.env,
         Target("b", ""),
         identity=Identity("sam", "AUTH_other"),
         verified=unsigned({}),
-        quotas=Quotas(site.store),
+        quotas=Quotas(harness.store),
     )
-    call.accounts = authenticator = StaticAuthenticator(site.env, CREDENTIALS)
+    call.accounts = authenticator = StaticAuthenticator(harness.env, CREDENTIALS)
     authenticator.numbers["AUTH_other"] = "123456789012"
-    site.run(call.check_owner(b"123456789012"))
+    harness.run(call.check_owner(b"123456789012"))
     for account, name in (("AUTH_other", b"123456789013"), ("AUTH_admin", b"123456789012")):
         with pytest.raises(S3Error, match="Access Denied"):
-            site.run(call.check_owner_of(account, name))
+            harness.run(call.check_owner_of(account, name))
 
 
-def test_bucket_is_addressable_by_project_qualified_name(s3, site, bucket):
+def test_bucket_is_addressable_by_project_qualified_name(s3, harness, bucket):
     """The qualified name is unambiguous, and the policy still matches the plain name."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     s3.put_bucket_policy(Bucket=bucket, Policy=policy(bucket))
     project = CREDENTIALS.account.removeprefix("AUTH_")
     for name in (f"{project}:{bucket}", bucket):
-        response = site.send(RawRequest("GET", f"/{name}/k", {}, b""))
+        response = harness.send(RawRequest("GET", f"/{name}/k", {}, b""))
         assert (response.status, response.body) == (200, b"x")
     s3.copy_object(Bucket=bucket, Key="copy", CopySource=f"{project}:{bucket}/k")

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.unit.proxy_s3.s3_harness import Site
+from tests.unit.proxy_s3.s3_harness import S3Harness
 from tests.unit.proxy_s3.s3_requests import client_error
 from tests.unit.proxy_s3.signer import RawRequest
 
 
-def test_bucket_create_head_list_and_delete(s3, site):
+def test_bucket_create_head_list_and_delete(s3, harness):
     """Deleting the bucket a second time returns NoSuchBucket."""
     s3.create_bucket(Bucket="life")
     assert s3.head_bucket(Bucket="life")["BucketRegion"] == "us-east-1"
@@ -57,7 +57,7 @@ def test_recreating_own_bucket_succeeds_only_in_us_east_1(s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     s3.create_bucket(Bucket=bucket)
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"x"
-    other = Site(region="eu-central-1")
+    other = S3Harness(region="eu-central-1")
     try:
         other.signer.region = "eu-central-1"
         assert other.call("PUT", "/abc").status == 200
@@ -86,30 +86,30 @@ def test_recreating_own_bucket_succeeds_only_in_us_east_1(s3, bucket):
         "xn--abc", "abc-s3alias", "sthree-x", "a b", "a%2Fb", "ü-ber",
     ],
 )  # fmt: skip
-def test_new_buckets_follow_the_naming_rules(site, name):
+def test_new_buckets_follow_the_naming_rules(harness, name):
     """Creating a bucket with an invalid name returns InvalidBucketName."""
-    response = site.call("PUT", f"/{name}")
+    response = harness.call("PUT", f"/{name}")
     assert (response.status, response.code) == (400, "InvalidBucketName")
 
 
 @pytest.mark.parametrize("name", ["abc", "a-b.c-d", "123", "a" * 63, "a.b.c"])
-def test_valid_names_are_accepted(site, name):
+def test_valid_names_are_accepted(harness, name):
     """A valid name has 3 to 63 characters from the DNS alphabet."""
-    assert site.call("PUT", f"/{name}").status == 200
+    assert harness.call("PUT", f"/{name}").status == 200
 
 
-def test_containers_with_non_s3_names_stay_reachable(site):
+def test_containers_with_non_s3_names_stay_reachable(harness):
     """S3 can list, read, write and delete a Swift container with an invalid bucket name."""
     name = "Photos_2020 ü"
-    site.run(site.store.create_container("AUTH_admin", name, policy=None, change={}))
-    assert site.call("PUT", f"/{name}/k", body=b"x").status == 200
-    assert site.call("GET", f"/{name}/k").body == b"x"
-    assert site.call("DELETE", f"/{name}/k").status == 204
-    assert name in site.call("GET", "/").body.decode()
-    assert site.call("DELETE", f"/{name}").status == 204
+    harness.run(harness.store.create_container("AUTH_admin", name, policy=None, change={}))
+    assert harness.call("PUT", f"/{name}/k", body=b"x").status == 200
+    assert harness.call("GET", f"/{name}/k").body == b"x"
+    assert harness.call("DELETE", f"/{name}/k").status == 204
+    assert name in harness.call("GET", "/").body.decode()
+    assert harness.call("DELETE", f"/{name}").status == 204
 
 
-def test_bucket_listing_is_paginated(s3, site):
+def test_bucket_listing_is_paginated(s3, harness):
     """The listing supports prefix, max-buckets and continuation-token."""
     for n in range(5):
         s3.create_bucket(Bucket=f"page-{n}")
@@ -121,7 +121,7 @@ def test_bucket_listing_is_paginated(s3, site):
     assert [row["Name"] for row in rest["Buckets"]] == ["page-3", "page-4"]
     assert "ContinuationToken" not in rest
     assert client_error(s3.list_buckets, ContinuationToken="nonsense") == ("InvalidArgument", 400)
-    assert site.call("GET", "/", [("max-buckets", "0")]).code == "InvalidArgument"
+    assert harness.call("GET", "/", [("max-buckets", "0")]).code == "InvalidArgument"
     owner = s3.list_buckets()["Owner"]
     assert len(owner["ID"]) == 64
 
@@ -180,10 +180,10 @@ def test_deleting_an_unset_configuration_succeeds(s3, bucket, call):
     assert client_error(getattr(s3, call), Bucket="missing-bucket") == ("NoSuchBucket", 404)
 
 
-def test_unimplemented_configurations_cannot_be_set(s3, site, bucket):
+def test_unimplemented_configurations_cannot_be_set(s3, harness, bucket):
     """The request returns 501 and stores nothing."""
     for selector in ("accelerate", "inventory"):
-        response = site.call("PUT", f"/{bucket}", [selector], body=b"<X/>")
+        response = harness.call("PUT", f"/{bucket}", [selector], body=b"<X/>")
         assert (response.status, response.code) == (501, "NotImplemented")
     assert "Contents" not in s3.list_objects_v2(Bucket=bucket)
 
@@ -205,30 +205,30 @@ def test_bucket_tags_are_replaced_as_a_set_of_at_most_50(s3, bucket):
     )
 
 
-def test_service_worker_script_requests_are_denied(site, s3, bucket):
+def test_service_worker_script_requests_are_denied(harness, s3, bucket):
     """Another account may have a bucket of the same name and use the same browser."""
     s3.put_object(Bucket=bucket, Key="k.js", Body=b"onfetch = 0", ContentType="text/javascript")
     url = s3.generate_presigned_url("get_object", Params={"Bucket": bucket, "Key": "k.js"})
-    target = url.partition(site.host)[2]
-    assert site.send(RawRequest("GET", target, {}, b"")).status == 200
-    worker_response = site.send(RawRequest("GET", target, {"Service-Worker": "script"}, b""))
+    target = url.partition(harness.host)[2]
+    assert harness.send(RawRequest("GET", target, {}, b"")).status == 200
+    worker_response = harness.send(RawRequest("GET", target, {"Service-Worker": "script"}, b""))
     assert (worker_response.status, worker_response.code) == (403, "AccessDenied")
 
 
-def test_virtual_host_style_reaches_the_same_bucket(site, bucket):
+def test_virtual_host_style_reaches_the_same_bucket(harness, bucket):
     """The Host header names the bucket, and the path contains only the key."""
-    site.call("PUT", f"/{bucket}/k", body=b"x")
+    harness.call("PUT", f"/{bucket}/k", body=b"x")
     from tests.unit.proxy_s3.signer import Signer
 
-    port = site.host.rpartition(":")[2]
+    port = harness.host.rpartition(":")[2]
     for domain in ("localhost", "s3.localhost"):
         signer = Signer(f"{bucket}.{domain}:{port}")
-        assert site.call("GET", "/k", signer=signer).body == b"x"
-        assert b"<Key>k</Key>" in site.call("GET", "/", signer=signer).body
-    assert site.call("GET", f"/{bucket}/k", signer=Signer("s3.localhost")).body == b"x"
+        assert harness.call("GET", "/k", signer=signer).body == b"x"
+        assert b"<Key>k</Key>" in harness.call("GET", "/", signer=signer).body
+    assert harness.call("GET", f"/{bucket}/k", signer=Signer("s3.localhost")).body == b"x"
 
 
-def test_store_errors_map_to_server_error_statuses(site):
+def test_store_errors_map_to_server_error_statuses(harness):
     """The endpoint maps Unavailable to 503, Full to 507 and Corrupt to 500."""
     from core.errors import Corrupt, Full, Unavailable, UnknownOutcome
     from proxy.s3.errors import to_s3_error

@@ -21,11 +21,11 @@ def digest(name: str, data: bytes) -> str:
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("size", [0, 1, 70_000, 300_000])
-def test_every_payload_mode_delivers_the_same_bytes(site, bucket, mode, size):
+def test_every_payload_mode_delivers_the_same_bytes(harness, bucket, mode, size):
     """This holds wherever the network splits the chunks of the body."""
     body = bytes(n % 251 for n in range(size))
-    assert site.call("PUT", f"/{bucket}/k", body=body, mode=mode).status == 200
-    got = site.call("GET", f"/{bucket}/k", headers={"x-amz-checksum-mode": "ENABLED"})
+    assert harness.call("PUT", f"/{bucket}/k", body=body, mode=mode).status == 200
+    got = harness.call("GET", f"/{bucket}/k", headers={"x-amz-checksum-mode": "ENABLED"})
     assert got.body == body
     assert "content-encoding" not in got.headers
     if mode in {SIGNED_TRAILER, UNSIGNED_TRAILER}:
@@ -33,25 +33,25 @@ def test_every_payload_mode_delivers_the_same_bytes(site, bucket, mode, size):
 
 
 @pytest.mark.parametrize("name", ALGORITHMS)
-def test_every_algorithm_is_verified_stored_and_returned(site, bucket, name):
+def test_every_algorithm_is_verified_stored_and_returned(harness, bucket, name):
     """The stored checksum is returned only on request, and a wrong one is BadDigest."""
     path, body, header = f"/{bucket}/k", b"some bytes", f"x-amz-checksum-{name.lower()}"
     value = digest(name, body)
-    put = site.call("PUT", path, headers={header: value}, body=body)
+    put = harness.call("PUT", path, headers={header: value}, body=body)
     assert (put.headers[header], put.headers["x-amz-checksum-type"]) == (value, "FULL_OBJECT")
-    assert header not in site.call("GET", path).headers
-    head_headers = site.call("HEAD", path, headers={"x-amz-checksum-mode": "ENABLED"}).headers
+    assert header not in harness.call("GET", path).headers
+    head_headers = harness.call("HEAD", path, headers={"x-amz-checksum-mode": "ENABLED"}).headers
     assert head_headers[header] == value
-    ranged = site.call(
+    ranged = harness.call(
         "GET", path, headers={"x-amz-checksum-mode": "ENABLED", "range": "bytes=0-1"}
     )
     assert header not in ranged.headers
-    wrong = site.call("PUT", path, headers={header: digest(name, b"x")}, body=body)
+    wrong = harness.call("PUT", path, headers={header: digest(name, b"x")}, body=body)
     assert (wrong.status, wrong.code) == (400, "BadDigest")
     request_headers = {
         "x-amz-object-attributes": "Checksum,ObjectSize,ETag,StorageClass,ObjectParts"
     }
-    document = site.call("GET", path, ["attributes"], request_headers).xml(
+    document = harness.call("GET", path, ["attributes"], request_headers).xml(
         "GetObjectAttributesResponse"
     )
     assert document.one("Checksum").value(f"Checksum{name}") == value
@@ -59,60 +59,62 @@ def test_every_algorithm_is_verified_stored_and_returned(site, bucket, name):
     assert document.one("ObjectParts") is None
 
 
-def test_wrong_trailer_checksum_is_rejected(site, bucket):
+def test_wrong_trailer_checksum_is_rejected(harness, bucket):
     """The trailer is verified against the body, not only against its signature."""
-    wire = site.signer.sign("PUT", f"/{bucket}/k", body=b"hello", mode=UNSIGNED_TRAILER)
+    wire = harness.signer.sign("PUT", f"/{bucket}/k", body=b"hello", mode=UNSIGNED_TRAILER)
     right = base64.b64encode(zlib.crc32(b"hello").to_bytes(4, "big"))
     for value, code in ((b"AAAAAA==", "BadDigest"), (b"AAAAAAA=", "InvalidRequest")):
-        response = site.send(wire._replace(body=wire.body.replace(right, value)))
+        response = harness.send(wire._replace(body=wire.body.replace(right, value)))
         assert (response.status, response.code) == (400, code)
-    assert site.call("GET", f"/{bucket}/k").status == 404
+    assert harness.call("GET", f"/{bucket}/k").status == 404
 
 
-def test_payload_that_differs_from_signed_hash_is_rejected(site, bucket):
+def test_payload_that_differs_from_signed_hash_is_rejected(harness, bucket):
     """The body must match x-amz-content-sha256."""
-    wire = site.signer.sign("PUT", f"/{bucket}/k", body=b"hello")
-    response = site.send(wire._replace(body=b"HELLO"))
+    wire = harness.signer.sign("PUT", f"/{bucket}/k", body=b"hello")
+    response = harness.send(wire._replace(body=b"HELLO"))
     assert (response.status, response.code) == (400, "XAmzContentSHA256Mismatch")
-    assert site.call("GET", f"/{bucket}/k").status == 404
+    assert harness.call("GET", f"/{bucket}/k").status == 404
 
 
 @pytest.mark.parametrize("value", ["", "abc", "STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD", "Z" * 64])
-def test_unknown_payload_mode_is_rejected(site, bucket, value):
+def test_unknown_payload_mode_is_rejected(harness, bucket, value):
     """A valid signature does not make the mode acceptable."""
-    response = site.call("PUT", f"/{bucket}/k", body=b"x", mode=value)
+    response = harness.call("PUT", f"/{bucket}/k", body=b"x", mode=value)
     assert (response.status, response.code) == (400, "InvalidArgument")
 
 
 @pytest.mark.parametrize("mode", ["UNSIGNED-PAYLOAD", UNSIGNED_TRAILER])
-def test_body_of_unknown_length_is_accepted_in_http_chunks(site, bucket, mode):
+def test_body_of_unknown_length_is_accepted_in_http_chunks(harness, bucket, mode):
     """Transfer-Encoding: chunked can wrap a plain body or an aws-chunked body."""
-    wire = site.signer.sign("PUT", f"/{bucket}/k", body=b"hello world", mode=mode)
+    wire = harness.signer.sign("PUT", f"/{bucket}/k", body=b"hello world", mode=mode)
     headers = {name: value for name, value in wire.headers.items() if name != "content-length"}
     headers["transfer-encoding"] = "chunked"
     half = len(wire.body) // 2
     body = b"".join(
         b"%x\r\n%s\r\n" % (len(piece), piece) for piece in (wire.body[:half], wire.body[half:], b"")
     )
-    assert site.send(wire._replace(headers=headers, body=body)).status == 200
-    assert site.call("GET", f"/{bucket}/k").body == b"hello world"
+    assert harness.send(wire._replace(headers=headers, body=body)).status == 200
+    assert harness.call("GET", f"/{bucket}/k").body == b"hello world"
 
 
-def test_a_trailer_needs_an_aws_chunked_body(site, bucket):
+def test_a_trailer_needs_an_aws_chunked_body(harness, bucket):
     """A plain body cannot carry a trailer."""
-    response = site.call("PUT", f"/{bucket}/k", headers={"x-amz-trailer": "x-amz-checksum-crc32"})
+    response = harness.call(
+        "PUT", f"/{bucket}/k", headers={"x-amz-trailer": "x-amz-checksum-crc32"}
+    )
     assert response.code == "InvalidRequest"
 
 
-def test_aws_chunked_is_stripped_from_content_encoding(site, bucket):
+def test_aws_chunked_is_stripped_from_content_encoding(harness, bucket):
     """Other encodings, such as `gzip`, are preserved."""
     for sent, expected in (
         ("aws-chunked", None),
         ("gzip,aws-chunked", "gzip"),
         ("aws-chunked, br", "br"),
     ):
-        site.call("PUT", f"/{bucket}/k", headers={"content-encoding": sent}, body=b"x")
-        assert site.call("HEAD", f"/{bucket}/k").headers.get("content-encoding") == expected
+        harness.call("PUT", f"/{bucket}/k", headers={"content-encoding": sent}, body=b"x")
+        assert harness.call("HEAD", f"/{bucket}/k").headers.get("content-encoding") == expected
 
 
 @pytest.mark.parametrize(
@@ -161,13 +163,13 @@ def test_multipart_checksums_are_composite_or_full_object(s3, bucket, name, kind
     assert parts["Parts"] == [{"PartNumber": 1, "Size": len(BIG), tag: digest(name, BIG)}]
 
 
-def test_part_with_different_algorithm_is_rejected(site, bucket, s3):
+def test_part_with_different_algorithm_is_rejected(harness, bucket, s3):
     """A part without a checksum gets one computed with the upload's algorithm."""
     upload = Upload(s3, bucket, ChecksumAlgorithm="SHA256")
     query = [("partNumber", "1"), ("uploadId", upload.id)]
     headers = {"x-amz-checksum-crc32": digest("CRC32", b"x")}
-    assert site.call("PUT", f"/{bucket}/k", query, headers, b"x").code == "InvalidRequest"
-    response = site.call("PUT", f"/{bucket}/k", query, body=b"x")
+    assert harness.call("PUT", f"/{bucket}/k", query, headers, b"x").code == "InvalidRequest"
+    response = harness.call("PUT", f"/{bucket}/k", query, body=b"x")
     assert response.headers["x-amz-checksum-sha256"] == digest("SHA256", b"x")
 
 
@@ -192,10 +194,10 @@ def test_completion_verifies_expected_checksums(s3, bucket):
         {"ChecksumType": "COMPOSITE"},
     ],
 )
-def test_invalid_algorithm_and_type_are_rejected_at_creation(site, bucket, options):
+def test_invalid_algorithm_and_type_are_rejected_at_creation(harness, bucket, options):
     names = {"ChecksumAlgorithm": "x-amz-checksum-algorithm", "ChecksumType": "x-amz-checksum-type"}
     headers = {names[name]: value for name, value in options.items()}
-    assert site.call("POST", f"/{bucket}/k", ["uploads"], headers).code == "InvalidRequest"
+    assert harness.call("POST", f"/{bucket}/k", ["uploads"], headers).code == "InvalidRequest"
 
 
 def test_copied_part_uses_the_uploads_checksum_algorithm(s3, bucket):
@@ -214,9 +216,11 @@ def test_copied_part_uses_the_uploads_checksum_algorithm(s3, bucket):
     assert upload.complete()["ChecksumCRC32C"] == digest("CRC32C", b"234")
 
 
-def test_get_object_attributes_requires_valid_names(site, bucket, s3):
+def test_get_object_attributes_requires_valid_names(harness, bucket, s3):
     """Missing or unknown attribute names produce InvalidArgument."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"")
     for value in (None, "", "Nope", "ETag,Nope"):
         headers = {} if value is None else {"x-amz-object-attributes": value}
-        assert site.call("GET", f"/{bucket}/k", ["attributes"], headers).code == "InvalidArgument"
+        assert (
+            harness.call("GET", f"/{bucket}/k", ["attributes"], headers).code == "InvalidArgument"
+        )

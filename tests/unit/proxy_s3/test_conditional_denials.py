@@ -15,11 +15,11 @@ DENIED = ("AccessDenied", 403)
 TAGS = "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
 
 
-def post(site, bucket, *fields):
+def post(harness, bucket, *fields):
     conditions = [["starts-with", f"${name}", ""] for name, _ in fields]
     form_fields = [("key", "form"), *fields]
     conditions += [{"bucket": bucket}, {"key": "form"}]
-    return post_form(site, bucket, encode_form(signed_fields(conditions, form_fields)))
+    return post_form(harness, bucket, encode_form(signed_fields(conditions, form_fields)))
 
 
 @pytest.mark.parametrize(
@@ -44,26 +44,26 @@ def post(site, bucket, *fields):
         ({"StringNotEquals": {"s3:authType": "REST-HEADER"}}, ("content-type", "a/b")),
     ],
 )
-def test_deny_condition_applies_to_post_form_fields(site, s3, bucket, condition, field):
+def test_deny_condition_applies_to_post_form_fields(harness, s3, bucket, condition, field):
     """Form fields supply the same condition keys as headers."""
     set_policy(s3, bucket, statement(bucket, "s3:PutObject", **condition))
-    assert outcome(post(site, bucket, field)) == (403, "AccessDenied")
+    assert outcome(post(harness, bucket, field)) == (403, "AccessDenied")
     s3.delete_bucket_policy(Bucket=bucket)
     # This store has no encryption, so that case gives 501.
-    assert post(site, bucket, field).status in {204, 501}
+    assert post(harness, bucket, field).status in {204, 501}
 
 
-def anonymous_get(site, path, host=None, **headers):
+def anonymous_get(harness, path, host=None, **headers):
     """Send an anonymous GET request."""
     http_headers = {name.replace("_", "-"): value for name, value in headers.items()}
-    wire = site.signer.sign("GET", path, headers=http_headers, mode=UNSIGNED, place=NONE)
+    wire = harness.signer.sign("GET", path, headers=http_headers, mode=UNSIGNED, place=NONE)
     del wire.headers["x-amz-content-sha256"]
     if host:
         wire.headers["host"] = host
-    return site.send(wire)
+    return harness.send(wire)
 
 
-def test_deny_condition_applies_to_website_requests(site, s3, bucket):
+def test_deny_condition_applies_to_website_requests(harness, s3, bucket):
     """Referer and User-Agent conditions apply as they do for direct object access."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
     s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration={"IndexDocument": {"Suffix": "i"}})
@@ -78,15 +78,15 @@ def test_deny_condition_applies_to_website_requests(site, s3, bucket):
     )
     host = f"{bucket}.s3-website.localhost"
     for path, request_host in ((f"/{bucket}/k", None), ("/k", host)):
-        assert anonymous_get(site, path, request_host).status == 200
+        assert anonymous_get(harness, path, request_host).status == 200
         assert (
-            anonymous_get(site, path, request_host, referer="http://evil.example/page").status
+            anonymous_get(harness, path, request_host, referer="http://evil.example/page").status
             == 403
         )
-        assert anonymous_get(site, path, request_host, user_agent="evil/1").status == 403
+        assert anonymous_get(harness, path, request_host, user_agent="evil/1").status == 403
 
 
-def test_deny_condition_matches_every_copy_source_spelling(site, s3, bucket):
+def test_deny_condition_matches_every_copy_source_spelling(harness, s3, bucket):
     s3.put_object(Bucket=bucket, Key="secret/k", Body=b"x")
     for pattern in (f"{bucket}/secret/*", f"/{bucket}/secret/*"):
         set_policy(
@@ -95,7 +95,7 @@ def test_deny_condition_matches_every_copy_source_spelling(site, s3, bucket):
             statement(bucket, "s3:PutObject", StringLike={"s3:x-amz-copy-source": pattern}),
         )
         for source in (f"{bucket}/secret/k", f"/{bucket}/secret/k", f"{bucket}/%73ecret/k"):
-            response = site.call("PUT", f"/{bucket}/c", headers={"x-amz-copy-source": source})
+            response = harness.call("PUT", f"/{bucket}/c", headers={"x-amz-copy-source": source})
             assert outcome(response) == (403, "AccessDenied")
 
 
@@ -155,21 +155,21 @@ def test_object_attributes_require_get_object_permission(s3, bucket):
     assert client_error(s3.get_object_attributes, **request) == DENIED
 
 
-def test_deny_condition_applies_to_sigv2_presigned_urls(site, s3, bucket):
+def test_deny_condition_applies_to_sigv2_presigned_urls(harness, s3, bucket):
     s3.put_object(Bucket=bucket, Key="k", Body=b"x")
-    link = site.client(signature_version="s3").generate_presigned_url(
+    link = harness.client(signature_version="s3").generate_presigned_url(
         "get_object", {"Bucket": bucket, "Key": "k"}
     )
-    path = link.partition(site.host)[2]
-    wire = site.signer.sign("GET", "/", mode=UNSIGNED, place=NONE)._replace(target=path)
+    path = link.partition(harness.host)[2]
+    wire = harness.signer.sign("GET", "/", mode=UNSIGNED, place=NONE)._replace(target=path)
     del wire.headers["x-amz-content-sha256"]
-    assert site.send(wire).status == 200
+    assert harness.send(wire).status == 200
     for condition in (
         {"StringEquals": {"s3:authType": "REST-QUERY-STRING"}},
         {"NumericGreaterThan": {"s3:signatureAge": "600000"}},
     ):
         set_policy(s3, bucket, statement(bucket, "s3:GetObject", **condition))
-        assert site.send(wire).status == 403, condition
+        assert harness.send(wire).status == 403, condition
 
 
 def test_retention_limit_applies_to_headers_and_documents(s3):
@@ -207,7 +207,7 @@ def test_batch_delete_conditions_require_read_permission(s3, bucket):
     assert "Errors" not in response
 
 
-def test_tags_differing_only_in_case_cannot_bypass_a_policy(site, s3, bucket):
+def test_tags_differing_only_in_case_cannot_bypass_a_policy(harness, s3, bucket):
     """S3 treats them as two tags but conditions as one key, so the value is ambiguous."""
     equal = {"StringEquals": {"s3:RequestObjectTag/a": "b"}}
     set_policy(s3, bucket, statement(bucket, "s3:PutObject", **equal))
@@ -217,10 +217,10 @@ def test_tags_differing_only_in_case_cannot_bypass_a_policy(site, s3, bucket):
     set_policy(s3, bucket, statement(bucket, "s3:GetObject", "Allow", **open_))
     for tags, status in (("public=yes", 200), ("public=no&Public=yes", 403)):
         s3.put_object(Bucket=bucket, Key="k", Tagging=tags)
-        assert anonymous_get(site, f"/{bucket}/k").status == status
+        assert anonymous_get(harness, f"/{bucket}/k").status == status
 
 
-def test_ignored_inputs_do_not_satisfy_conditions(site, s3, bucket):
+def test_ignored_inputs_do_not_satisfy_conditions(harness, s3, bucket):
     """This covers form fields that are ignored, and tags on a copy that uses the source's tags."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"x", Tagging="a=other")
     acl = {"s3:x-amz-acl": "bucket-owner-full-control"}
@@ -230,9 +230,9 @@ def test_ignored_inputs_do_not_satisfy_conditions(site, s3, bucket):
         (tag, ("x-amz-tagging", "a=b")),
     ):
         set_policy(s3, bucket, statement(bucket, "s3:PutObject", StringNotEquals=needed))
-        assert outcome(post(site, bucket, field)) == (403, "AccessDenied")
-    assert post(site, bucket, ("tagging", TAGS)).status == 204
+        assert outcome(post(harness, bucket, field)) == (403, "AccessDenied")
+    assert post(harness, bucket, ("tagging", TAGS)).status == 204
     source = {"x-amz-copy-source": f"{bucket}/k", "x-amz-tagging": "a=b"}
-    assert site.call("PUT", f"/{bucket}/c", headers=source).code == "AccessDenied"
+    assert harness.call("PUT", f"/{bucket}/c", headers=source).code == "AccessDenied"
     source["x-amz-tagging-directive"] = "REPLACE"
-    assert site.call("PUT", f"/{bucket}/c", headers=source).status == 200
+    assert harness.call("PUT", f"/{bucket}/c", headers=source).status == 200

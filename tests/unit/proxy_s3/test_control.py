@@ -11,11 +11,11 @@ from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY
 
 
 @pytest.fixture(scope="module")
-def control(site):
+def control(harness):
     """Yield an S3 Control client, which prefixes the host name with the account ID."""
     client = boto3.client(
         "s3control",
-        endpoint_url=f"http://localhost:{site.port}",
+        endpoint_url=f"http://localhost:{harness.port}",
         aws_access_key_id=ACCESS_KEY,
         aws_secret_access_key=SECRET_KEY,
         region_name="us-east-1",
@@ -26,7 +26,7 @@ def control(site):
         """Send to the test server, because not every machine resolves *.localhost."""
         host = request.url.split("/")[2]
         request.headers["Host"] = host
-        request.url = request.url.replace(host, site.host, 1)
+        request.url = request.url.replace(host, harness.host, 1)
 
     client.meta.events.register("before-send", connect)
     yield client

@@ -9,7 +9,7 @@ import pytest
 from core.errors import PreconditionFailed
 from proxy.s3.copy import parse_copy_source
 from proxy.s3.errors import S3Error
-from tests.unit.proxy_s3.s3_harness import Site
+from tests.unit.proxy_s3.s3_harness import S3Harness
 from tests.unit.proxy_s3.s3_requests import client_error
 
 
@@ -166,17 +166,17 @@ def test_malformed_copy_sources_are_400(header):
     assert caught.value.status == 400
 
 
-def test_an_empty_copy_source_header_is_400(site, bucket):
+def test_an_empty_copy_source_header_is_400(harness, bucket):
     """This repeats the parser's check with a real HTTP request."""
     for value in ("", "/", "x"):
-        response = site.call("PUT", f"/{bucket}/d", headers={"x-amz-copy-source": value})
+        response = harness.call("PUT", f"/{bucket}/d", headers={"x-amz-copy-source": value})
         assert (response.status, response.code) == (400, "InvalidArgument")
 
 
 @pytest.mark.parametrize("directive", ["x-amz-metadata-directive", "x-amz-tagging-directive"])
-def test_unknown_directives_are_rejected(site, bucket, source, directive):
+def test_unknown_directives_are_rejected(harness, bucket, source, directive):
     headers = {"x-amz-copy-source": f"{bucket}/src", directive: "MERGE"}
-    assert site.call("PUT", f"/{bucket}/d", headers=headers).code == "InvalidArgument"
+    assert harness.call("PUT", f"/{bucket}/d", headers=headers).code == "InvalidArgument"
 
 
 class ChangingSourceStore:
@@ -200,9 +200,9 @@ class ChangingSourceStore:
         return call
 
 
-def test_copy_is_retried_when_the_source_changes(site, bucket, source, s3):
+def test_copy_is_retried_when_the_source_changes(harness, bucket, source, s3):
     """A source that keeps changing gives 409, not 412."""
-    running = Site(ChangingSourceStore(site.store))
+    running = S3Harness(ChangingSourceStore(harness.store))
     try:
         upload_id = s3.create_multipart_upload(Bucket=bucket, Key="m")["UploadId"]
         part = [("partNumber", "1"), ("uploadId", upload_id)]

@@ -10,7 +10,7 @@ from proxy.s3 import cors
 from proxy.s3.cors import CorsRequest, Rule
 from proxy.s3.errors import S3Error
 from proxy.s3.xml import parse
-from tests.unit.proxy_s3.s3_harness import Site
+from tests.unit.proxy_s3.s3_harness import S3Harness
 from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY, RawRequest
 
 ORIGIN = "https://page.example.org"
@@ -19,16 +19,16 @@ RULE = {"AllowedOrigins": [ORIGIN], "AllowedMethods": ["GET", "PUT"]}
 
 
 @pytest.fixture(scope="module")
-def open_site():
+def open_harness():
     """Yield a separate S3 test server for this module."""
-    site = Site()
-    yield site
-    site.stop()
+    harness = S3Harness()
+    yield harness
+    harness.stop()
 
 
 @pytest.fixture(scope="module")
-def client(open_site):
-    return open_site.client()
+def client(open_harness):
+    return open_harness.client()
 
 
 @pytest.fixture
@@ -40,12 +40,12 @@ def shared(client, request):
     return name
 
 
-def preflight(site, target, method="GET", origin=ORIGIN, names=""):
+def preflight(harness, target, method="GET", origin=ORIGIN, names=""):
     """Send a CORS preflight request."""
     headers = {"Origin": origin, "Access-Control-Request-Method": method}
     if names:
         headers["Access-Control-Request-Headers"] = names
-    return site.send(RawRequest("OPTIONS", target, headers, b""))
+    return harness.send(RawRequest("OPTIONS", target, headers, b""))
 
 
 def parse_rules(rules: str) -> tuple[Rule, ...]:
@@ -163,16 +163,16 @@ def test_first_matching_rule_applies():
 # -- Preflight requests ---------------------------------------------------------------------------
 
 
-def test_preflight_without_origin_or_method_is_bad_request(open_site, shared):
-    assert open_site.send(RawRequest("OPTIONS", f"/{shared}/k", {}, b"")).code == "BadRequest"
-    response = open_site.send(RawRequest("OPTIONS", f"/{shared}/k", {"Origin": ORIGIN}, b""))
+def test_preflight_without_origin_or_method_is_bad_request(open_harness, shared):
+    assert open_harness.send(RawRequest("OPTIONS", f"/{shared}/k", {}, b"")).code == "BadRequest"
+    response = open_harness.send(RawRequest("OPTIONS", f"/{shared}/k", {"Origin": ORIGIN}, b""))
     assert (response.status, response.code) == (400, "BadRequest")
 
 
-def test_allowed_preflight_returns_the_cors_headers(open_site, client, shared):
+def test_allowed_preflight_returns_the_cors_headers(open_harness, client, shared):
     rule = RULE | {"AllowedHeaders": ["*"], "ExposeHeaders": ["ETag"], "MaxAgeSeconds": 60}
     client.put_bucket_cors(Bucket=shared, CORSConfiguration={"CORSRules": [rule]})
-    response = preflight(open_site, f"/{shared}/k", "PUT", names="Content-Type,x-amz-meta-A")
+    response = preflight(open_harness, f"/{shared}/k", "PUT", names="Content-Type,x-amz-meta-A")
     assert (response.status, response.body) == (200, b"")
     cors_headers = {
         name: value for name, value in response.headers.items() if "access-control" in name
@@ -196,8 +196,8 @@ def test_allowed_preflight_returns_the_cors_headers(open_site, client, shared):
         {"method": "PUT", "names": "x-amz-meta-a"},
     ],
 )
-def test_preflight_without_a_matching_rule_is_rejected(open_site, shared, question):
-    response = preflight(open_site, f"/{shared}/k", **question)
+def test_preflight_without_a_matching_rule_is_rejected(open_harness, shared, question):
+    response = preflight(open_harness, f"/{shared}/k", **question)
     assert (response.status, response.code) == (403, "AccessForbidden")
     assert "This CORS request is not allowed" in response.field("Message")
     assert response.field("Method") == question.get("method", "GET")
@@ -205,84 +205,86 @@ def test_preflight_without_a_matching_rule_is_rejected(open_site, shared, questi
     assert "access-control-allow-origin" not in response.headers
 
 
-def test_preflight_does_not_reveal_whether_a_bucket_exists(site, open_site, client):
+def test_preflight_does_not_reveal_whether_a_bucket_exists(harness, open_harness, client):
     client.create_bucket(Bucket="closed")
-    for server, target in ((open_site, "/closed/k"), (site, "/nowhere/k")):
+    for server, target in ((open_harness, "/closed/k"), (harness, "/nowhere/k")):
         response = preflight(server, target)
         assert (response.status, response.code) == (403, "AccessForbidden")
         assert response.field("Message") == "CORSResponse: CORS is not enabled for this bucket."
-    assert preflight(site, "/").field("Message") == "CORSResponse: Bucket not found"
+    assert preflight(harness, "/").field("Message") == "CORSResponse: Bucket not found"
 
 
 # -- Ordinary requests ----------------------------------------------------------------------------
 
 
-def test_allowed_origin_can_read_responses_and_errors(open_site, client, shared):
+def test_allowed_origin_can_read_responses_and_errors(open_harness, client, shared):
     client.put_object(Bucket=shared, Key="k", Body=b"x")
     for key, status in (("k", 200), ("missing", 404)):
-        response = open_site.call("GET", f"/{shared}/{key}", headers={"Origin": ORIGIN})
+        response = open_harness.call("GET", f"/{shared}/{key}", headers={"Origin": ORIGIN})
         assert response.status == status
         assert response.headers["access-control-allow-origin"] == ORIGIN
         assert response.headers["vary"] == VARY
-    unsigned = open_site.send(RawRequest("GET", f"/{shared}/k", {"Origin": ORIGIN}, b""))
+    unsigned = open_harness.send(RawRequest("GET", f"/{shared}/k", {"Origin": ORIGIN}, b""))
     assert (unsigned.status, unsigned.headers["access-control-allow-origin"]) == (403, ORIGIN)
 
 
-def test_other_origin_is_served_without_cors_headers(open_site, shared):
+def test_other_origin_is_served_without_cors_headers(open_harness, shared):
     headers = {"Origin": "https://evil.example.org"}
-    response = open_site.call("PUT", f"/{shared}/k", headers=headers, body=b"x")
+    response = open_harness.call("PUT", f"/{shared}/k", headers=headers, body=b"x")
     assert response.status == 200
     assert "access-control-allow-origin" not in response.headers
     assert response.headers["vary"] == VARY
 
 
-def test_browser_responses_vary_by_authorization(site, bucket):
+def test_browser_responses_vary_by_authorization(harness, bucket):
     """A page in another bucket has the same origin and could read the browser cache."""
-    response = site.call("GET", f"/{bucket}", headers={"Sec-Fetch-Site": "same-origin"})
+    response = harness.call("GET", f"/{bucket}", headers={"Sec-Fetch-Site": "same-origin"})
     assert response.headers["vary"] == "Authorization"
 
 
-def test_no_cors_headers_without_an_origin(open_site, shared):
-    response = open_site.call("GET", f"/{shared}", headers={})
+def test_no_cors_headers_without_an_origin(open_harness, shared):
+    response = open_harness.call("GET", f"/{shared}", headers={})
     assert not {"vary", "access-control-allow-origin"} & set(response.headers)
 
 
 # -- Presigned URLs -------------------------------------------------------------------------------
 
 
-def test_any_origin_may_use_a_presigned_url_by_default(site, s3, bucket):
+def test_any_origin_may_use_a_presigned_url_by_default(harness, s3, bucket):
     """Preflight and upload succeed, and the ETag is exposed.
 
     Other cross-origin requests get no CORS headers.
     """
     url = s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "k"})
-    target = url.partition(site.host)[2]
+    target = url.partition(harness.host)[2]
     origin_header = {"Origin": "https://elsewhere.example.org"}
     preflight_headers = {**origin_header, "Access-Control-Request-Method": "PUT"}
     requested_headers = {"Access-Control-Request-Headers": "content-type"}
-    response = site.send(RawRequest("OPTIONS", target, preflight_headers | requested_headers, b""))
+    response = harness.send(
+        RawRequest("OPTIONS", target, preflight_headers | requested_headers, b"")
+    )
     assert response.status == 204
     assert response.headers["access-control-allow-headers"] == "content-type"
     assert response.headers["access-control-allow-origin"] == "*"
-    sent = site.send(RawRequest("PUT", target, {**origin_header, "Content-Length": "1"}, b"x"))
+    sent = harness.send(RawRequest("PUT", target, {**origin_header, "Content-Length": "1"}, b"x"))
     assert (sent.status, sent.headers["access-control-expose-headers"]) == (200, "*")
-    assert site.send(RawRequest("OPTIONS", f"/{bucket}/k", preflight_headers, b"")).status == 403
+    assert harness.send(RawRequest("OPTIONS", f"/{bucket}/k", preflight_headers, b"")).status == 403
     assert (
         "access-control-allow-origin"
-        not in site.call("GET", f"/{bucket}/k", headers=origin_header).headers
+        not in harness.call("GET", f"/{bucket}/k", headers=origin_header).headers
     )
 
 
-def test_cors_rules_restrict_presigned_urls(site, s3, bucket):
+def test_cors_rules_restrict_presigned_urls(harness, s3, bucket):
     """The access key in the URL identifies the bucket's owner without a directory."""
     s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [RULE]})
     url = s3.generate_presigned_url("put_object", Params={"Bucket": bucket, "Key": "k"})
-    target = url.partition(site.host)[2]
-    assert preflight(site, target, "PUT").headers["access-control-allow-origin"] == ORIGIN
-    assert preflight(site, target, "PUT", "https://evil.example.org").status == 403
+    target = url.partition(harness.host)[2]
+    assert preflight(harness, target, "PUT").headers["access-control-allow-origin"] == ORIGIN
+    assert preflight(harness, target, "PUT", "https://evil.example.org").status == 403
 
 
-def test_console_uploads_bypass_cors_rules(site, s3, bucket):
+def test_console_uploads_bypass_cors_rules(harness, s3, bucket):
     """Console URLs are signed for its origin, which cannot be added to another URL."""
     s3.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [RULE]})
     console = "https://console.example.org"
@@ -292,19 +294,19 @@ def test_console_uploads_bypass_cors_rules(site, s3, bucket):
         url = signed_url(
             account,
             "PUT",
-            f"http://{site.host}",
+            f"http://{harness.host}",
             path_of(bucket, "k"),
             query=query,
             life_s=60,
-            now_us=site.env.wall_us(),
+            now_us=harness.env.wall_us(),
         )
-        return url.partition(site.host)[2]
+        return url.partition(harness.host)[2]
 
     target = target_for({FOR_ORIGIN: console})
-    assert preflight(site, target, "PUT", console, "content-type").status == 204
+    assert preflight(harness, target, "PUT", console, "content-type").status == 204
     headers = {"Origin": console, "Content-Length": "1"}
-    sent = site.send(RawRequest("PUT", target, headers, b"x"))
+    sent = harness.send(RawRequest("PUT", target, headers, b"x"))
     assert (sent.status, sent.headers["access-control-expose-headers"]) == (200, "*")
-    assert preflight(site, target, "PUT", "https://evil.example.org").status == 403
+    assert preflight(harness, target, "PUT", "https://evil.example.org").status == 403
     forged = f"{target_for({})}&{FOR_ORIGIN}=https%3A%2F%2Fconsole.example.org"
-    assert site.send(RawRequest("PUT", forged, headers, b"x")).code == "SignatureDoesNotMatch"
+    assert harness.send(RawRequest("PUT", forged, headers, b"x")).code == "SignatureDoesNotMatch"

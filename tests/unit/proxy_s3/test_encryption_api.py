@@ -15,7 +15,7 @@ from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
 from tests.unit.proxy_s3.post_forms import encode_form, post_form, signed_fields
-from tests.unit.proxy_s3.s3_harness import CREDENTIALS, POLICIES, Site
+from tests.unit.proxy_s3.s3_harness import CREDENTIALS, POLICIES, S3Harness
 from tests.unit.proxy_s3.s3_requests import BIG, client_error, statement
 from tests.unit.proxy_s3.s3_requests import set_policy as put_policy
 
@@ -47,11 +47,11 @@ def encode_customer_key(options: dict) -> dict:
 
 
 @pytest.fixture(scope="module")
-def site():
+def harness():
     """Yield a test server with an encrypting store. `model` is the underlying store."""
     env = RealEnv()
     model = MemoryStore(env.wall_us, POLICIES)
-    running = Site(encrypted(model, env))
+    running = S3Harness(encrypted(model, env))
     running.model = model
     running.run(StoredKeys(model, env, FixedMasterKeys(b"m" * 32)).create("invoices"))
     yield running
@@ -59,8 +59,8 @@ def site():
 
 
 @pytest.fixture(scope="module")
-def s3(site):
-    return site.client()
+def s3(harness):
+    return harness.client()
 
 
 @pytest.fixture
@@ -70,10 +70,10 @@ def bucket(s3):
     return name
 
 
-def stored_bytes(site, bucket: str, key: str = "k") -> bytes:
+def stored_bytes(harness, bucket: str, key: str = "k") -> bytes:
     """Return an object's raw bytes from the underlying store."""
     where = ObjectName(CREDENTIALS.account, bucket, key)
-    return site.run(site.model.get_object(where)).inline
+    return harness.run(harness.model.get_object(where)).inline
 
 
 METHODS = [
@@ -99,7 +99,7 @@ METHODS = [
 
 @pytest.mark.parametrize(("asked", "told", "reading"), METHODS)
 def test_object_is_encrypted_with_the_requested_method(
-    site, s3, bucket, asked, told, reading
+    harness, s3, bucket, asked, told, reading
 ) -> None:
     """Responses report the method, and the store holds no plaintext.
 
@@ -119,7 +119,7 @@ def test_object_is_encrypted_with_the_requested_method(
     assert put["ETag"] == head["ETag"] == s3.list_objects(Bucket=bucket)["Contents"][0]["ETag"]
     part = s3.get_object(Bucket=bucket, Key="k", Range="bytes=3-7", IfMatch=put["ETag"], **reading)
     assert (part["Body"].read(), part["ContentRange"]) == (text[3:8], f"bytes 3-7/{len(text)}")
-    assert b"plain" not in stored_bytes(site, bucket)
+    assert b"plain" not in stored_bytes(harness, bucket)
     context = asked.get("SSEKMSEncryptionContext")
     assert (put.get("SSEKMSEncryptionContext"), "SSEKMSEncryptionContext" in head) == (
         context,
@@ -127,10 +127,10 @@ def test_object_is_encrypted_with_the_requested_method(
     )
 
 
-def test_object_is_unencrypted_by_default(site, s3, bucket) -> None:
+def test_object_is_unencrypted_by_default(harness, s3, bucket) -> None:
     response = s3.put_object(Bucket=bucket, Key="k", Body=b"plain")
     assert "ServerSideEncryption" not in response
-    assert stored_bytes(site, bucket) == b"plain"
+    assert stored_bytes(harness, bucket) == b"plain"
 
 
 @pytest.mark.parametrize("call", ["get_object", "head_object"])
@@ -171,14 +171,14 @@ def test_sse_c_object_can_be_tagged_and_deleted_without_key(s3, bucket) -> None:
         ({"key-md5": "1B2M2Y8AsgTpgAmY7PhCfg=="}, "InvalidArgument"),
     ],
 )
-def test_incomplete_sse_c_headers_are_rejected(site, bucket, change, code) -> None:
+def test_incomplete_sse_c_headers_are_rejected(harness, bucket, change, code) -> None:
     """The algorithm, the key and its MD5 must all be present and valid."""
     headers = customer_headers()
     for name, value in change.items():
         headers.pop(f"{HEADER}-customer-{name}")
         if value is not None:
             headers[f"{HEADER}-customer-{name}"] = value
-    response = site.call("PUT", f"/{bucket}/k", headers=headers, body=b"text")
+    response = harness.call("PUT", f"/{bucket}/k", headers=headers, body=b"text")
     assert (response.status, response.code) == (400, code)
 
 
@@ -197,34 +197,34 @@ def test_incomplete_sse_c_headers_are_rejected(site, bucket, change, code) -> No
     ],
 )
 def test_inconsistent_encryption_headers_are_rejected(
-    site, s3, bucket, headers, code, status
+    harness, s3, bucket, headers, code, status
 ) -> None:
     """No object is stored and no header is silently ignored."""
-    response = site.call("PUT", f"/{bucket}/k", headers=headers, body=b"text")
+    response = harness.call("PUT", f"/{bucket}/k", headers=headers, body=b"text")
     assert (response.code, response.status) == (code, status)
     assert "Contents" not in s3.list_objects(Bucket=bucket)
 
 
-def test_encryption_header_is_rejected_on_reads(site, s3, bucket) -> None:
+def test_encryption_header_is_rejected_on_reads(harness, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=b"text")
-    response = site.call("GET", f"/{bucket}/k", headers={HEADER: "AES256"})
+    response = harness.call("GET", f"/{bucket}/k", headers={HEADER: "AES256"})
     assert (response.status, response.code) == (400, "InvalidArgument")
 
 
 @pytest.mark.parametrize("size", [4, 100_000])
-def test_disabled_kms_key_blocks_reads_and_writes(site, s3, bucket, size) -> None:
+def test_disabled_kms_key_blocks_reads_and_writes(harness, s3, bucket, size) -> None:
     """GET gives 400 for small and large objects, never an empty body. HEAD still works."""
     key = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": f"closed-{bucket}"}
-    keys = StoredKeys(site.model, site.env, FixedMasterKeys(b"m" * 32))
-    site.run(keys.create(key["SSEKMSKeyId"]))
-    site.run(keys.enable(key["SSEKMSKeyId"], enabled=False))
+    keys = StoredKeys(harness.model, harness.env, FixedMasterKeys(b"m" * 32))
+    harness.run(keys.create(key["SSEKMSKeyId"]))
+    harness.run(keys.enable(key["SSEKMSKeyId"], enabled=False))
     where = {"Bucket": bucket, "Key": "k"}
     assert client_error(s3.put_object, **where, Body=b"x", **key)[0] == "KMS.DisabledException"
-    site.run(keys.enable(key["SSEKMSKeyId"], enabled=True))
-    site.front._store._named_keys._cache.clear()
+    harness.run(keys.enable(key["SSEKMSKeyId"], enabled=True))
+    harness.front._store._named_keys._cache.clear()
     s3.put_object(**where, Body=b"x" * size, **key)
-    site.run(keys.enable(key["SSEKMSKeyId"], enabled=False))
-    site.front._store._named_keys._cache.clear()
+    harness.run(keys.enable(key["SSEKMSKeyId"], enabled=False))
+    harness.front._store._named_keys._cache.clear()
     assert client_error(s3.get_object, **where) == ("KMS.DisabledException", 400)
     assert s3.head_object(**where)["ContentLength"] == size
 
@@ -262,13 +262,13 @@ def test_a_copy_needs_the_key_of_its_source(s3, bucket) -> None:
     assert client_error(s3.copy_object, **copy, **wrong) == ("AccessDenied", 403)
 
 
-def test_an_object_is_encrypted_in_place(site, s3, bucket) -> None:
+def test_an_object_is_encrypted_in_place(harness, s3, bucket) -> None:
     """A self-copy that only adds encryption counts as a change."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"plain")
     self_copy = {"Bucket": bucket, "Key": "k", "CopySource": f"{bucket}/k"}
     assert client_error(s3.copy_object, **self_copy) == ("InvalidRequest", 400)
     s3.copy_object(**self_copy, ServerSideEncryption="AES256")
-    assert stored_bytes(site, bucket) != b"plain"
+    assert stored_bytes(harness, bucket) != b"plain"
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"plain"
 
 
@@ -287,11 +287,11 @@ def test_self_copy_changes_metadata_and_preserves_encryption(
     assert {name: got.get(name) for name in told} == told
 
 
-def test_update_object_encryption_changes_only_the_key(site, s3, bucket) -> None:
+def test_update_object_encryption_changes_only_the_key(harness, s3, bucket) -> None:
     """The ETag, modification time, tags, checksum and stored body are unchanged."""
     where = {"Bucket": bucket, "Key": "k"}
     s3.put_object(**where, Body=b"text", ServerSideEncryption="AES256", Tagging="a=b")
-    before, body = s3.head_object(**where, ChecksumMode="ENABLED"), stored_bytes(site, bucket)
+    before, body = s3.head_object(**where, ChecksumMode="ENABLED"), stored_bytes(harness, bucket)
     encryption = {"SSEKMS": {"KMSKeyArn": "arn:aws:kms:us-east-1:111122223333:key/invoices"}}
     s3.update_object_encryption(**where, ObjectEncryption=encryption)
     after = s3.get_object(**where, ChecksumMode="ENABLED")
@@ -299,7 +299,7 @@ def test_update_object_encryption_changes_only_the_key(site, s3, bucket) -> None
     for name in ("ETag", "LastModified", "ChecksumCRC32"):
         assert after[name] == before[name]
     assert after["TagCount"] == 1
-    assert stored_bytes(site, bucket) == body
+    assert stored_bytes(harness, bucket) == body
     for options in ({}, sse_c_options()):
         s3.put_object(**where, Body=b"text", **options)
         error = client_error(s3.update_object_encryption, **where, ObjectEncryption=encryption)
@@ -386,13 +386,13 @@ def test_parts_must_use_the_key_of_their_upload(s3, bucket) -> None:
 # -- POST forms -----------------------------------------------------------------------------------
 
 
-def test_post_form_can_request_encryption(site, s3, bucket) -> None:
+def test_post_form_can_request_encryption(harness, s3, bucket) -> None:
     """The form's policy must allow the encryption field."""
     fields = [("key", "k"), (HEADER, "AES256")]
     rules = [{"bucket": bucket}, {"key": "k"}, {HEADER: "AES256"}]
-    response = post_form(site, bucket, encode_form(signed_fields(rules, fields), b"plain"))
+    response = post_form(harness, bucket, encode_form(signed_fields(rules, fields), b"plain"))
     assert (response.status, response.headers[HEADER]) == (204, "AES256")
-    assert b"plain" not in stored_bytes(site, bucket)
+    assert b"plain" not in stored_bytes(harness, bucket)
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"plain"
 
 
@@ -405,7 +405,7 @@ def encryption_config(algorithm: str = "AES256", **options) -> dict:
     return {"Rules": [{"ApplyServerSideEncryptionByDefault": applied, **options}]}
 
 
-def test_bucket_default_encryption_applies_until_deleted(site, s3, bucket) -> None:
+def test_bucket_default_encryption_applies_until_deleted(harness, s3, bucket) -> None:
     """A method given in the request overrides the default."""
     assert client_error(s3.get_bucket_encryption, Bucket=bucket)[1] == 404
     config = encryption_config("aws:kms", key="invoices", BucketKeyEnabled=True)
@@ -419,7 +419,7 @@ def test_bucket_default_encryption_applies_until_deleted(site, s3, bucket) -> No
     assert response["ServerSideEncryption"] == "AES256"
     s3.delete_bucket_encryption(Bucket=bucket)
     s3.put_object(Bucket=bucket, Key="k", Body=b"plain")
-    assert stored_bytes(site, bucket) == b"plain"
+    assert stored_bytes(harness, bucket) == b"plain"
 
 
 def test_bucket_can_block_sse_c(s3, bucket) -> None:
@@ -446,21 +446,21 @@ def test_bucket_can_block_sse_c(s3, bucket) -> None:
         (("AES256", "<KMSMasterKeyID>k</KMSMasterKeyID>"), "InvalidArgument"),
     ],
 )
-def test_invalid_encryption_configurations_are_rejected(site, bucket, inner, code) -> None:
+def test_invalid_encryption_configurations_are_rejected(harness, bucket, inner, code) -> None:
     """Each case gives the error code that AWS documents."""
     if isinstance(inner, tuple):
         name = "ApplyServerSideEncryptionByDefault"
         inner = f"<Rule><{name}><SSEAlgorithm>{inner[0]}</SSEAlgorithm>{inner[1]}</{name}></Rule>"
     root = "ServerSideEncryptionConfiguration"
     body = f"<{root}>{inner}</{root}>".encode()
-    assert site.call("PUT", f"/{bucket}", ["encryption"], body=body).code == code
+    assert harness.call("PUT", f"/{bucket}", ["encryption"], body=body).code == code
 
 
 def test_cloud_wide_default_encryption(s3) -> None:
     """It applies if neither the request nor the bucket sets a method, and the bucket reports it."""
     env = RealEnv()
     model = MemoryStore(env.wall_us, POLICIES)
-    running = Site(encrypted(model, env, BucketEncryption()))
+    running = S3Harness(encrypted(model, env, BucketEncryption()))
     try:
         client = running.client()
         client.create_bucket(Bucket="bucket")

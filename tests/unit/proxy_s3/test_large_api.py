@@ -9,7 +9,7 @@ import pytest
 from proxy import large_objects
 from proxy.large_objects import Segment, encode_manifest, etag_of
 from store.record import Draft
-from tests.unit.proxy_s3.s3_harness import Site
+from tests.unit.proxy_s3.s3_harness import S3Harness
 from tests.unit.proxy_s3.s3_requests import client_error, store_object
 
 PARTS = [b"0123456789", b"abcdefghij" * 10, b"tail"]
@@ -17,7 +17,7 @@ FULL_BODY = b"".join(PARTS)
 
 
 @pytest.fixture
-def static(site, s3, bucket):
+def static(harness, s3, bucket):
     """Store a Swift static large object with three segments and return its name."""
     segments = []
     for number, part in enumerate(PARTS):
@@ -31,7 +31,7 @@ def static(site, s3, bucket):
         etag=f"{etag_of([segment.digest for segment in segments])}-{manifest_md5}",
         size=len(FULL_BODY),
     )
-    store_object(site, bucket, "slo", manifest, draft)
+    store_object(harness, bucket, "slo", manifest, draft)
     return "slo"
 
 
@@ -92,19 +92,25 @@ def test_missing_segment_gives_an_error_not_a_short_body(s3, bucket, static):
     assert client_error(s3.get_object, Bucket=bucket, Key=static)[1] == 409
 
 
-def test_dynamic_large_object_reads_segments_under_its_prefix(site, s3, bucket):
+def test_dynamic_large_object_reads_segments_under_its_prefix(harness, s3, bucket):
     for number, part in enumerate(PARTS):
         s3.put_object(Bucket=bucket, Key=f"dyn/{number}", Body=part)
-    store_object(site, bucket, "dlo", b"", Draft("text/x", {large_objects.DLO: f"{bucket}/dyn/"}))
+    store_object(
+        harness, bucket, "dlo", b"", Draft("text/x", {large_objects.DLO: f"{bucket}/dyn/"})
+    )
     assert s3.get_object(Bucket=bucket, Key="dlo")["Body"].read() == FULL_BODY
     assert s3.head_object(Bucket=bucket, Key="dlo")["ContentLength"] == len(FULL_BODY)
 
 
-def test_symlink_reads_as_its_target(site, s3, bucket):
+def test_symlink_reads_as_its_target(harness, s3, bucket):
     """Body, content type and metadata come from the target. A dangling link gives 404."""
     s3.put_object(Bucket=bucket, Key="t", Body=b"target", ContentType="a/b", Metadata={"m": "1"})
     store_object(
-        site, bucket, "link", b"", Draft("application/symlink", {large_objects.LINK: f"{bucket}/t"})
+        harness,
+        bucket,
+        "link",
+        b"",
+        Draft("application/symlink", {large_objects.LINK: f"{bucket}/t"}),
     )
     got = s3.get_object(Bucket=bucket, Key="link")
     assert (got["Body"].read(), got["ContentType"], got["Metadata"]) == (
@@ -113,7 +119,7 @@ def test_symlink_reads_as_its_target(site, s3, bucket):
         {"m": "1"},
     )
     store_object(
-        site,
+        harness,
         bucket,
         "lost",
         b"",
@@ -139,13 +145,13 @@ class RacingPutStore:
         return await self.store.put_object(where, *args, **options)
 
 
-def test_large_object_self_copy_does_not_overwrite_a_newer_put(site, bucket, static, s3):
+def test_large_object_self_copy_does_not_overwrite_a_newer_put(harness, bucket, static, s3):
     """A self-copy rewrites the data that it read, so it must retry with the newer object."""
 
     async def newer():
         yield b"newer"
 
-    running = Site(RacingPutStore(site.store, (newer(), lambda _: Draft("t/x", {}))))
+    running = S3Harness(RacingPutStore(harness.store, (newer(), lambda _: Draft("t/x", {}))))
     try:
         headers = {"x-amz-copy-source": f"{bucket}/{static}", "x-amz-metadata-directive": "REPLACE"}
         assert running.call("PUT", f"/{bucket}/{static}", headers=headers).status == 200

@@ -38,10 +38,10 @@ def put_rules(s3, bucket: str, *rules: dict[str, Any]) -> None:
     )
 
 
-def run_pass_after_days(site, days: float) -> LifecycleCounts:
+def run_pass_after_days(harness, days: float) -> LifecycleCounts:
     """Run a lifecycle pass as if `days` had passed."""
-    worker = LifecycleWorker(site.env, site.store)
-    return site.run(worker.run_pass(site.env.wall_us() + int(days * DAY_US)))
+    worker = LifecycleWorker(harness.env, harness.store)
+    return harness.run(worker.run_pass(harness.env.wall_us() + int(days * DAY_US)))
 
 
 def keys(s3, bucket: str) -> list[str]:
@@ -138,16 +138,16 @@ def test_invalid_rules_are_rejected_with_documented_codes(s3, bucket, rules, cod
         s3.get_bucket_lifecycle_configuration(Bucket=bucket)
 
 
-def test_objects_expire_at_midnight_after_their_days(site, s3, bucket) -> None:
+def test_objects_expire_at_midnight_after_their_days(harness, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     put_rules(s3, bucket, rule(Expiration={"Days": 2}))
-    assert run_pass_after_days(site, 1.99) == LifecycleCounts()
+    assert run_pass_after_days(harness, 1.99) == LifecycleCounts()
     assert keys(s3, bucket) == ["a"]
-    assert run_pass_after_days(site, 3.01).objects == 1
+    assert run_pass_after_days(harness, 3.01).objects == 1
     assert keys(s3, bucket) == []
 
 
-def test_only_objects_matching_an_enabled_rule_expire(site, s3, bucket) -> None:
+def test_only_objects_matching_an_enabled_rule_expire(harness, s3, bucket) -> None:
     for key, tags in (
         ("tmp/a", ""),
         ("tmp/b", "keep=yes"),
@@ -162,52 +162,52 @@ def test_only_objects_matching_an_enabled_rule_expire(site, s3, bucket) -> None:
         "ObjectSizeLessThan": 50,
     }
     put_rules(s3, bucket, rule(Filter={"And": and_filter}), rule("off", Status="Disabled"))
-    assert run_pass_after_days(site, 3) == LifecycleCounts(objects=1)
+    assert run_pass_after_days(harness, 3) == LifecycleCounts(objects=1)
     assert keys(s3, bucket) == ["kept", "tmp/a", "tmp/b", "tmp/large"]
 
 
-def test_past_expiration_date_expires_existing_objects(site, s3, bucket) -> None:
+def test_past_expiration_date_expires_existing_objects(harness, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     put_rules(s3, bucket, rule(Expiration={"Date": dt.datetime(2020, 1, 1, tzinfo=dt.UTC)}))
-    assert run_pass_after_days(site, 0).objects == 1
+    assert run_pass_after_days(harness, 0).objects == 1
 
 
-def test_incomplete_uploads_are_aborted(site, s3, bucket) -> None:
+def test_incomplete_uploads_are_aborted(harness, s3, bucket) -> None:
     old = s3.create_multipart_upload(Bucket=bucket, Key="tmp/a")["UploadId"]
     s3.upload_part(Bucket=bucket, Key="tmp/a", UploadId=old, PartNumber=1, Body=b"part")
     s3.create_multipart_upload(Bucket=bucket, Key="other")
     abort = {"ID": "one", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}}
     put_rules(s3, bucket, abort | {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}})
-    assert run_pass_after_days(site, 3) == LifecycleCounts(uploads=1)
+    assert run_pass_after_days(harness, 3) == LifecycleCounts(uploads=1)
     remaining = s3.list_multipart_uploads(Bucket=bucket)["Uploads"]
     assert [upload["Key"] for upload in remaining] == ["other"]
 
 
-def test_bucket_is_scanned_daily_and_after_rule_changes(site, s3, bucket) -> None:
+def test_bucket_is_scanned_daily_and_after_rule_changes(harness, s3, bucket) -> None:
     put_rules(s3, bucket, rule())
-    assert run_pass_after_days(site, 3) == LifecycleCounts()
+    assert run_pass_after_days(harness, 3) == LifecycleCounts()
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
-    assert run_pass_after_days(site, 3) == LifecycleCounts()
+    assert run_pass_after_days(harness, 3) == LifecycleCounts()
     put_rules(s3, bucket, rule())
-    assert run_pass_after_days(site, 3).objects == 1
+    assert run_pass_after_days(harness, 3).objects == 1
 
 
-def test_deleted_rules_expire_nothing(site, s3, bucket) -> None:
+def test_deleted_rules_expire_nothing(harness, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     put_rules(s3, bucket, rule())
     s3.delete_bucket_lifecycle(Bucket=bucket)
-    assert run_pass_after_days(site, 9) == LifecycleCounts()
+    assert run_pass_after_days(harness, 9) == LifecycleCounts()
     assert keys(s3, bucket) == ["a"]
-    page = site.run(site.store.list_objects(ACCOUNT, CONTAINER, ListQuery()))
+    page = harness.run(harness.store.list_objects(ACCOUNT, CONTAINER, ListQuery()))
     assert not [row for row in page.rows if row.name.endswith(f"/{bucket}")]
 
 
-def test_expiration_covers_all_listing_pages(site, s3, bucket, monkeypatch) -> None:
+def test_expiration_covers_all_listing_pages(harness, s3, bucket, monkeypatch) -> None:
     monkeypatch.setattr("proxy.s3.expiration.PAGE", 3)
     for number in range(10):
         s3.put_object(Bucket=bucket, Key=f"{number}", Body=b"x")
     put_rules(s3, bucket, rule(Filter={"Prefix": ""}))
-    assert run_pass_after_days(site, 3).objects == 10
+    assert run_pass_after_days(harness, 3).objects == 10
 
 
 def test_rule_is_stored_in_compact_json() -> None:
@@ -217,9 +217,9 @@ def test_rule_is_stored_in_compact_json() -> None:
     assert b"<Filter></Filter>" in render([simple_rule])
 
 
-def registered_account(site, bucket: str) -> str:
+def registered_account(harness, bucket: str) -> str:
     """Return the account in a bucket's lifecycle registration, or "" if there is none."""
-    page = site.run(site.store.list_objects(ACCOUNT, CONTAINER, ListQuery()))
+    page = harness.run(harness.store.list_objects(ACCOUNT, CONTAINER, ListQuery()))
     entries = [row.name.partition("/") for row in page.rows]
     return next((account for account, _, name in entries if name == bucket), "")
 
@@ -237,61 +237,63 @@ def after_each_page(monkeypatch, bucket: str, change: Callable[[], Awaitable[obj
     monkeypatch.setattr(LifecycleWorker, "_page", page)
 
 
-def test_rules_deleted_during_a_page_expire_nothing(site, s3, bucket, monkeypatch) -> None:
+def test_rules_deleted_during_a_page_expire_nothing(harness, s3, bucket, monkeypatch) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     put_rules(s3, bucket, rule())
-    account = registered_account(site, bucket)
+    account = registered_account(harness, bucket)
 
     async def change() -> None:
-        await site.store.update_container(account, bucket, {ATTRIBUTE: None})
+        await harness.store.update_container(account, bucket, {ATTRIBUTE: None})
 
     after_each_page(monkeypatch, bucket, change)
-    assert run_pass_after_days(site, 3) == LifecycleCounts()
+    assert run_pass_after_days(harness, 3) == LifecycleCounts()
     assert keys(s3, bucket) == ["a"]
 
 
-def test_corrupt_rules_do_not_block_other_buckets(site, s3, bucket) -> None:
+def test_corrupt_rules_do_not_block_other_buckets(harness, s3, bucket) -> None:
     s3.create_bucket(Bucket="aaa-first")
     put_rules(s3, "aaa-first", rule())
     put_rules(s3, bucket, rule())
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
-    account = registered_account(site, bucket)
-    site.run(site.store.update_container(account, "aaa-first", {ATTRIBUTE: "{"}))
+    account = registered_account(harness, bucket)
+    harness.run(harness.store.update_container(account, "aaa-first", {ATTRIBUTE: "{"}))
     try:
-        assert run_pass_after_days(site, 3).objects == 1
+        assert run_pass_after_days(harness, 3).objects == 1
     finally:
-        site.run(site.store.update_container(account, "aaa-first", {ATTRIBUTE: None}))
+        harness.run(harness.store.update_container(account, "aaa-first", {ATTRIBUTE: None}))
         s3.delete_bucket(Bucket="aaa-first")
 
 
-def test_registration_survives_while_rules_are_being_written(site, s3, bucket) -> None:
+def test_registration_survives_while_rules_are_being_written(harness, s3, bucket) -> None:
     put_rules(s3, bucket, rule())
-    account = registered_account(site, bucket)
-    site.run(site.store.update_container(account, bucket, {ATTRIBUTE: None}))
-    run_pass_after_days(site, 0)
-    assert registered_account(site, bucket) == account
+    account = registered_account(harness, bucket)
+    harness.run(harness.store.update_container(account, bucket, {ATTRIBUTE: None}))
+    run_pass_after_days(harness, 0)
+    assert registered_account(harness, bucket) == account
 
 
-def test_rules_changed_during_a_pass_get_another_pass(site, s3, bucket, monkeypatch) -> None:
+def test_rules_changed_during_a_pass_get_another_pass(harness, s3, bucket, monkeypatch) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     put_rules(s3, bucket, rule(Filter={"Prefix": "b"}))
     with monkeypatch.context() as patch:
         after_each_page(patch, bucket, lambda: asyncio.to_thread(put_rules, s3, bucket, rule()))
-        assert run_pass_after_days(site, 3) == LifecycleCounts()
-    assert run_pass_after_days(site, 3).objects == 1
+        assert run_pass_after_days(harness, 3) == LifecycleCounts()
+    assert run_pass_after_days(harness, 3).objects == 1
 
 
-def test_uploads_survive_if_their_rule_is_removed_mid_pass(site, s3, bucket, monkeypatch) -> None:
+def test_uploads_survive_if_their_rule_is_removed_mid_pass(
+    harness, s3, bucket, monkeypatch
+) -> None:
     s3.create_multipart_upload(Bucket=bucket, Key="a")
     abort = {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}}
     put_rules(s3, bucket, rule(**abort))
     after_each_page(monkeypatch, bucket, lambda: asyncio.to_thread(put_rules, s3, bucket, rule()))
-    assert run_pass_after_days(site, 3) == LifecycleCounts()
+    assert run_pass_after_days(harness, 3) == LifecycleCounts()
     assert s3.list_multipart_uploads(Bucket=bucket)["Uploads"]
 
 
 def test_interrupted_pass_does_not_skip_objects_on_later_days(
-    site, s3, bucket, monkeypatch
+    harness, s3, bucket, monkeypatch
 ) -> None:
     monkeypatch.setattr("proxy.s3.expiration.PAGE", 1)
     for key in "abc":
@@ -308,9 +310,9 @@ def test_interrupted_pass_does_not_skip_objects_on_later_days(
             return await read(self, account, name, *arguments)
 
         patch.setattr(LifecycleWorker, "_page", page)
-        run_pass_after_days(site, 1)
-    run_pass_after_days(site, 5)
-    run_pass_after_days(site, 5)
+        run_pass_after_days(harness, 1)
+    run_pass_after_days(harness, 5)
+    run_pass_after_days(harness, 5)
     assert keys(s3, bucket) == []
 
 
@@ -319,12 +321,14 @@ def test_date_beyond_year_9999_is_rejected() -> None:
         _date_us("9999-12-31T12:00:00-12:00")
 
 
-def test_failed_delete_is_retried_and_does_not_block_others(site, s3, bucket, monkeypatch) -> None:
+def test_failed_delete_is_retried_and_does_not_block_others(
+    harness, s3, bucket, monkeypatch
+) -> None:
     monkeypatch.setattr("proxy.s3.expiration.PAGE", 1)
     for key in "abc":
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
     put_rules(s3, bucket, rule())
-    delete = site.store.delete_object
+    delete = harness.store.delete_object
 
     async def failing(where, **options):
         if where.name == "a":
@@ -332,9 +336,9 @@ def test_failed_delete_is_retried_and_does_not_block_others(site, s3, bucket, mo
         return await delete(where, **options)
 
     with monkeypatch.context() as patch:
-        patch.setattr(site.store, "delete_object", failing)
-        assert run_pass_after_days(site, 3).objects == 2
-    assert run_pass_after_days(site, 3).objects == 1
+        patch.setattr(harness.store, "delete_object", failing)
+        assert run_pass_after_days(harness, 3).objects == 2
+    assert run_pass_after_days(harness, 3).objects == 1
 
 
 @pytest.mark.parametrize(
@@ -357,13 +361,13 @@ def test_misplaced_filter_is_rejected_instead_of_matching_all(condition) -> None
 
 
 def test_failures_before_an_interruption_are_retried_the_same_day(
-    site, s3, bucket, monkeypatch
+    harness, s3, bucket, monkeypatch
 ) -> None:
     monkeypatch.setattr("proxy.s3.expiration.PAGE", 1)
     for key in "abc":
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
     put_rules(s3, bucket, rule())
-    delete, read = site.store.delete_object, LifecycleWorker._page
+    delete, read = harness.store.delete_object, LifecycleWorker._page
 
     async def failing(where, **options):
         if where.name == "a":
@@ -376,53 +380,53 @@ def test_failures_before_an_interruption_are_retried_the_same_day(
         return await read(self, account, name, space, marker, rules)
 
     with monkeypatch.context() as patch:
-        patch.setattr(site.store, "delete_object", failing)
+        patch.setattr(harness.store, "delete_object", failing)
         patch.setattr(LifecycleWorker, "_page", page)
-        run_pass_after_days(site, 3)
-    run_pass_after_days(site, 3)
-    run_pass_after_days(site, 3)
+        run_pass_after_days(harness, 3)
+    run_pass_after_days(harness, 3)
+    run_pass_after_days(harness, 3)
     assert keys(s3, bucket) == []
 
 
 def test_new_rules_apply_today_if_a_pass_ends_just_before_them(
-    site, s3, bucket, monkeypatch
+    harness, s3, bucket, monkeypatch
 ) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     put_rules(s3, bucket, rule(Filter={"Prefix": "b"}))
-    update, now_us = site.store.update_container, site.env.wall_us() + 3 * DAY_US
+    update, now_us = harness.store.update_container, harness.env.wall_us() + 3 * DAY_US
 
     async def late(*arguments):
-        await LifecycleWorker(site.env, site.store).run_pass(now_us)
+        await LifecycleWorker(harness.env, harness.store).run_pass(now_us)
         await update(*arguments)
 
     with monkeypatch.context() as patch:
-        patch.setattr(site.store, "update_container", late)
+        patch.setattr(harness.store, "update_container", late)
         put_rules(s3, bucket, rule())
-    assert run_pass_after_days(site, 3).objects == 1
+    assert run_pass_after_days(harness, 3).objects == 1
 
 
-def test_concurrent_workers_expire_each_object_once(site, s3, bucket) -> None:
+def test_concurrent_workers_expire_each_object_once(harness, s3, bucket) -> None:
     for number in range(20):
         s3.put_object(Bucket=bucket, Key=f"{number}", Body=b"x")
     put_rules(s3, bucket, rule())
 
     async def and_filter() -> list[LifecycleCounts]:
-        now_us = site.env.wall_us() + 3 * DAY_US
-        workers = [LifecycleWorker(site.env, site.store) for _ in range(2)]
+        now_us = harness.env.wall_us() + 3 * DAY_US
+        workers = [LifecycleWorker(harness.env, harness.store) for _ in range(2)]
         return await asyncio.gather(*(worker.run_pass(now_us) for worker in workers))
 
-    assert sum(counts.objects for counts in site.run(and_filter())) == 20
+    assert sum(counts.objects for counts in harness.run(and_filter())) == 20
     assert keys(s3, bucket) == []
 
 
-def test_pass_with_a_future_clock_does_not_block_later_passes(site, s3, bucket) -> None:
+def test_pass_with_a_future_clock_does_not_block_later_passes(harness, s3, bucket) -> None:
     put_rules(s3, bucket, rule())
-    run_pass_after_days(site, 400)
+    run_pass_after_days(harness, 400)
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
-    assert run_pass_after_days(site, 3).objects == 1
+    assert run_pass_after_days(harness, 3).objects == 1
 
 
-def test_worker_continues_after_any_exception(site) -> None:
+def test_worker_continues_after_any_exception(harness) -> None:
     calls = []
 
     async def run() -> None:
@@ -434,14 +438,14 @@ def test_worker_continues_after_any_exception(site) -> None:
                 again.set()
             raise ValueError
 
-        worker = LifecycleWorker(site.env, site.store, day_us=20_000)
+        worker = LifecycleWorker(harness.env, harness.store, day_us=20_000)
         task = asyncio.create_task(worker.run_forever(lambda: True, now_us))
         try:
             await asyncio.wait_for(again.wait(), 5)
         finally:
             task.cancel()
 
-    site.run(run())
+    harness.run(run())
     assert len(calls) > 1
 
 
@@ -470,20 +474,20 @@ def noncurrent_expiration_rule(days: int, newer: int = 0) -> dict[str, Any]:
     return noncurrent_rule
 
 
-def test_noncurrent_versions_expire_after_noncurrent_days(s3, site, bucket) -> None:
+def test_noncurrent_versions_expire_after_noncurrent_days(s3, harness, bucket) -> None:
     version_ids = write_versions(s3, bucket, noncurrent_expiration_rule(3))
-    assert run_pass_after_days(site, 2).versions == 0
-    assert run_pass_after_days(site, 5).versions == 2
+    assert run_pass_after_days(harness, 2).versions == 0
+    assert run_pass_after_days(harness, 5).versions == 2
     assert versions(s3, bucket) == version_ids[-1:]
 
 
-def test_newer_noncurrent_versions_are_retained(s3, site, bucket) -> None:
+def test_newer_noncurrent_versions_are_retained(s3, harness, bucket) -> None:
     version_ids = write_versions(s3, bucket, noncurrent_expiration_rule(3, newer=1), count=4)
-    assert run_pass_after_days(site, 9).versions == 2
+    assert run_pass_after_days(harness, 9).versions == 2
     assert versions(s3, bucket) == version_ids[:1:-1]
 
 
-def test_expired_delete_marker_is_removed(s3, site, bucket) -> None:
+def test_expired_delete_marker_is_removed(s3, harness, bucket) -> None:
     write_versions(
         s3,
         bucket,
@@ -491,11 +495,11 @@ def test_expired_delete_marker_is_removed(s3, site, bucket) -> None:
         rule("two", Expiration={"ExpiredObjectDeleteMarker": True}),
     )
     s3.delete_object(Bucket=bucket, Key="k")
-    assert run_pass_after_days(site, 9).versions == 4
+    assert run_pass_after_days(harness, 9).versions == 4
     s3.delete_bucket(Bucket=bucket)
 
 
-def test_locked_version_survives_and_stays_hidden(s3, site) -> None:
+def test_locked_version_survives_and_stays_hidden(s3, harness) -> None:
     """Its delete marker stays while the lock holds by either the pass's clock or the real one."""
     s3.create_bucket(Bucket="rules-and-locks", ObjectLockEnabledForBucket=True)
     version_ids = write_versions(
@@ -512,16 +516,16 @@ def test_locked_version_survives_and_stays_hidden(s3, site) -> None:
         Retention={"Mode": "GOVERNANCE", "RetainUntilDate": until},
     )
     marker = s3.delete_object(Bucket="rules-and-locks", Key="k")["VersionId"]
-    assert run_pass_after_days(site, 9).versions == 2
+    assert run_pass_after_days(harness, 9).versions == 2
     for days in (10, 40):
-        assert run_pass_after_days(site, days).versions == 0
+        assert run_pass_after_days(harness, days).versions == 0
         assert versions(s3, "rules-and-locks") == [version_ids[0], marker]
         assert keys(s3, "rules-and-locks") == []
 
 
-def test_expiring_a_versioned_object_creates_a_delete_marker(s3, site, bucket) -> None:
+def test_expiring_a_versioned_object_creates_a_delete_marker(s3, harness, bucket) -> None:
     write_versions(s3, bucket, rule(), count=1)
-    assert run_pass_after_days(site, 3).objects == 1
+    assert run_pass_after_days(harness, 3).objects == 1
     assert keys(s3, bucket) == []
     assert len(versions(s3, bucket)) == 2
 

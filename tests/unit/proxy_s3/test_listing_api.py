@@ -105,16 +105,16 @@ def test_listing_entries_match_head_object(s3, full):
     assert "Owner" in s3.list_objects(Bucket=full)["Contents"][0]
 
 
-def test_names_are_url_encoded_on_request(site, full):
+def test_names_are_url_encoded_on_request(harness, full):
     """The encoding-type=url parameter applies to every name in the document."""
     query = [("list-type", "2"), ("delimiter", "/"), ("encoding-type", "url")]
-    page = site.call("GET", f"/{full}", query).xml("ListBucketResult")
+    page = harness.call("GET", f"/{full}", query).xml("ListBucketResult")
     prefixes = [row.value("Prefix") for row in page.all("CommonPrefixes")]
     assert prefixes == ["a/", "foo%2B1/", "foo/", "quux%20ab/", "z/", "%C3%BC/"]
     assert page.value("EncodingType") == "url"
     assert "asdf%2Bb" in [row.value("Key") for row in page.all("Contents")]
     query = [("list-type", "2"), ("start-after", "a b"), ("encoding-type", "url"), ("prefix", "ü")]
-    page = site.call("GET", f"/{full}", query).xml("ListBucketResult")
+    page = harness.call("GET", f"/{full}", query).xml("ListBucketResult")
     assert (page.value("StartAfter"), page.value("Prefix")) == ("a%20b", "%C3%BC")
 
 
@@ -151,6 +151,6 @@ def test_start_after_is_exclusive(s3, full):
         [("versions", ""), ("version-id-marker", "null")],
     ],
 )
-def test_malformed_parameters_are_invalid_arguments(site, full, query):
-    response = site.call("GET", f"/{full}", query)
+def test_malformed_parameters_are_invalid_arguments(harness, full, query):
+    response = harness.call("GET", f"/{full}", query)
     assert (response.status, response.code) == (400, "InvalidArgument")

@@ -11,14 +11,14 @@ from store.record import PARTS, UPLOADS, ListQuery
 from tests.unit.proxy_s3.s3_requests import BIG, MIB, Upload, client_error
 
 
-def record_names(site, bucket, space):
-    page = site.run(
-        site.store.list_objects("AUTH_admin", bucket, ListQuery(limit=1000), space=space)
+def record_names(harness, bucket, space):
+    page = harness.run(
+        harness.store.list_objects("AUTH_admin", bucket, ListQuery(limit=1000), space=space)
     )
     return [row.name for row in page.rows]
 
 
-def test_parts_become_one_object(site, s3, bucket):
+def test_parts_become_one_object(harness, s3, bucket):
     """Parts are joined by number.
 
     The object has the initial metadata and the documented ETag, and no records remain.
@@ -34,7 +34,7 @@ def test_parts_become_one_object(site, s3, bucket):
     got = s3.get_object(**upload.where)
     assert got["Body"].read() == BIG + b"c" * (5 * MIB + 1) + b"tail"
     assert (got["Metadata"], got["ContentType"], got["TagCount"]) == ({"a": "b"}, "text/x", 1)
-    assert record_names(site, bucket, UPLOADS) == record_names(site, bucket, PARTS) == []
+    assert record_names(harness, bucket, UPLOADS) == record_names(harness, bucket, PARTS) == []
     assert [row["ETag"] for row in s3.list_objects_v2(Bucket=bucket)["Contents"]] == [
         completed["ETag"]
     ]
@@ -59,7 +59,7 @@ def test_a_part_of_the_object_can_be_read_by_number(s3, bucket):
     assert client_error(s3.get_object, Bucket=bucket, Key="plain", PartNumber=2)[1] == 416
 
 
-def test_a_part_sent_again_replaces_the_first(site, s3, bucket):
+def test_a_part_sent_again_replaces_the_first(harness, s3, bucket):
     """Only the newest part counts. The older record is deleted when the upload ends."""
     upload = Upload(s3, bucket)
     first = upload.put(1, b"old")["ETag"]
@@ -71,16 +71,16 @@ def test_a_part_sent_again_replaces_the_first(site, s3, bucket):
     )
     upload.complete()
     assert upload.read() == b"new"
-    assert record_names(site, bucket, PARTS) == []
+    assert record_names(harness, bucket, PARTS) == []
 
 
-def test_unused_parts_are_left_out_and_removed(site, s3, bucket):
+def test_unused_parts_are_left_out_and_removed(harness, s3, bucket):
     upload = Upload(s3, bucket)
     for number in (1, 2, 3):
         upload.put(number, str(number).encode())
     upload.complete(parts=[part for part in upload.list if part["PartNumber"] == 2])
     assert upload.read() == b"2"
-    assert record_names(site, bucket, PARTS) == []
+    assert record_names(harness, bucket, PARTS) == []
 
 
 def test_repeated_completion_is_idempotent(s3, bucket):
@@ -125,16 +125,16 @@ def test_only_the_last_part_may_be_small(s3, bucket):
     assert client_error(upload.complete) == ("EntityTooSmall", 400)
 
 
-def test_an_aborted_upload_is_gone(site, s3, bucket):
+def test_an_aborted_upload_is_gone(harness, s3, bucket):
     """Its parts are deleted, and every operation returns NoSuchUpload."""
     upload = Upload(s3, bucket)
     upload.put(1, b"x")
     upload.abort()
-    assert record_names(site, bucket, UPLOADS) == record_names(site, bucket, PARTS) == []
+    assert record_names(harness, bucket, UPLOADS) == record_names(harness, bucket, PARTS) == []
     for call in (upload.abort, upload.complete, lambda: upload.put(2, b"y")):
         assert client_error(call) == ("NoSuchUpload", 404)
     assert client_error(s3.list_parts, **upload.where, UploadId=upload.id)[0] == "NoSuchUpload"
-    assert record_names(site, bucket, PARTS) == []
+    assert record_names(harness, bucket, PARTS) == []
 
 
 @pytest.mark.parametrize("upload_id", ["x", "0" * 32, "../" * 5, "a\x01b", "A" * 32])
@@ -149,9 +149,9 @@ def test_an_unknown_upload_id_is_no_such_upload(s3, bucket, upload_id):
 
 
 @pytest.mark.parametrize("number", ["0", "10001", "-1", "x", "", "1.5", "٣"])
-def test_part_numbers_run_from_1_to_10000(site, bucket, number):
+def test_part_numbers_run_from_1_to_10000(harness, bucket, number):
     query = [("partNumber", number), ("uploadId", "0" * 32)]
-    assert site.call("PUT", f"/{bucket}/k", query).code == "InvalidArgument"
+    assert harness.call("PUT", f"/{bucket}/k", query).code == "InvalidArgument"
 
 
 def test_parts_are_listed_in_pages(s3, bucket):
@@ -232,11 +232,11 @@ def test_the_announced_object_size_is_checked(s3, bucket):
     upload.complete(MpuObjectSize=4)
 
 
-def test_bad_parts_are_not_stored(site, s3, bucket):
+def test_bad_parts_are_not_stored(harness, s3, bucket):
     """Part digests are verified in the same way as object digests."""
     upload = Upload(s3, bucket)
     query = [("partNumber", "1"), ("uploadId", upload.id)]
-    response = site.call(
+    response = harness.call(
         "PUT", f"/{bucket}/k", query, {"Content-MD5": "1B2M2Y8AsgTpgAmY7PhCfg=="}, b"x"
     )
     assert response.code == "BadDigest"
@@ -291,16 +291,16 @@ class FailingStore:
 
 
 @pytest.fixture
-def fragile(site):
-    from tests.unit.proxy_s3.s3_harness import Site
+def fragile(harness):
+    from tests.unit.proxy_s3.s3_harness import S3Harness
 
-    running = Site(FailingStore(site.store))
+    running = S3Harness(FailingStore(harness.store))
     yield running
     running.stop()
 
 
 @pytest.mark.parametrize("verb", ["update_object", "compose_object", "delete_object"])
-def test_an_interrupted_completion_is_finished_by_the_next(fragile, site, s3, bucket, verb):
+def test_an_interrupted_completion_is_finished_by_the_next(fragile, harness, s3, bucket, verb):
     """After a 503 at any step, a retry creates the object and leaves no records behind."""
     upload = Upload(s3, bucket)
     upload.put(1, b"x")
@@ -314,10 +314,10 @@ def test_an_interrupted_completion_is_finished_by_the_next(fragile, site, s3, bu
     assert client_error(client.complete_multipart_upload, **call)[1] == 503
     assert client.complete_multipart_upload(**call)["ETag"].endswith('-1"')
     assert upload.read() == b"x"
-    assert record_names(site, bucket, UPLOADS) == record_names(site, bucket, PARTS) == []
+    assert record_names(harness, bucket, UPLOADS) == record_names(harness, bucket, PARTS) == []
 
 
-def test_abort_after_interrupted_completion_creates_no_object(fragile, site, s3, bucket):
+def test_abort_after_interrupted_completion_creates_no_object(fragile, harness, s3, bucket):
     """The abort deletes the parts, and a retried completion returns NoSuchUpload."""
     upload = Upload(s3, bucket)
     upload.put(1, b"x")
@@ -331,12 +331,12 @@ def test_abort_after_interrupted_completion_creates_no_object(fragile, site, s3,
     }
     assert client_error(client.complete_multipart_upload, **call)[1] == 503
     client.abort_multipart_upload(**upload.where, UploadId=upload.id)
-    assert record_names(site, bucket, UPLOADS) == record_names(site, bucket, PARTS) == []
+    assert record_names(harness, bucket, UPLOADS) == record_names(harness, bucket, PARTS) == []
     assert client_error(client.complete_multipart_upload, **call) == ("NoSuchUpload", 404)
     assert client_error(client.get_object, **upload.where)[0] == "NoSuchKey"
 
 
-def test_completion_with_too_many_pieces_is_rejected(site, s3, bucket, monkeypatch):
+def test_completion_with_too_many_pieces_is_rejected(harness, s3, bucket, monkeypatch):
     """The rejection changes nothing, so the upload can still complete with fewer parts."""
     from core import limits
 
@@ -349,23 +349,23 @@ def test_completion_with_too_many_pieces_is_rejected(site, s3, bucket, monkeypat
     assert upload.read() == BIG
 
 
-def test_part_arriving_after_abort_is_deleted(site, s3, bucket):
+def test_part_arriving_after_abort_is_deleted(harness, s3, bucket):
     """The upload is aborted while the part's body is still being sent."""
     upload = Upload(s3, bucket)
     query = [("partNumber", "1"), ("uploadId", upload.id)]
-    wire = site.signer.sign("PUT", f"/{bucket}/k", query, body=b"half-half")
+    wire = harness.signer.sign("PUT", f"/{bucket}/k", query, body=b"half-half")
     import http.client
 
-    connection = http.client.HTTPConnection("127.0.0.1", site.port, timeout=20)
+    connection = http.client.HTTPConnection("127.0.0.1", harness.port, timeout=20)
     connection.putrequest("PUT", wire.target, skip_host=True, skip_accept_encoding=True)
     for name, value in wire.headers.items():
         connection.putheader(name, value)
     connection.endheaders(wire.body[:4])
     # After this round trip, the server has started on the part.
-    site.call("GET", f"/{bucket}/k", query[1:])
+    harness.call("GET", f"/{bucket}/k", query[1:])
     upload.abort()
     connection.send(wire.body[4:])
     response = connection.getresponse()
     assert (response.status, b"NoSuchUpload" in response.read()) == (404, True)
     connection.close()
-    assert record_names(site, bucket, PARTS) == []
+    assert record_names(harness, bucket, PARTS) == []

@@ -127,12 +127,12 @@ def test_a_range_outside_the_object_is_416(s3, bucket, header):
     assert caught.value.response["Error"]["ActualObjectSize"] == "10"
 
 
-def test_if_range_serves_the_range_only_of_that_version(site, bucket):
+def test_if_range_serves_the_range_only_of_that_version(harness, bucket):
     """Otherwise a client could combine ranges from two versions."""
-    site.call("PUT", f"/{bucket}/k", body=b"0123456789")
+    harness.call("PUT", f"/{bucket}/k", body=b"0123456789")
     etag = '"781e5e245d69b566979b86e28d23f2c7"'
     for condition, status in ((etag, 206), ('"other"', 200)):
-        response = site.call(
+        response = harness.call(
             "GET", f"/{bucket}/k", headers={"Range": "bytes=0-1", "If-Range": condition}
         )
         assert response.status == status
@@ -210,7 +210,7 @@ def test_conditional_deletes_check_the_current_object(s3, bucket):
     s3.delete_object(Bucket=bucket, Key="k", IfMatchSize=3, IfMatchLastModifiedTime=when)
 
 
-def test_content_md5_is_checked(site, s3, bucket):
+def test_content_md5_is_checked(harness, s3, bucket):
     """A mismatch gives BadDigest and a malformed value InvalidDigest. Nothing is stored."""
     good = b64encode(hashlib.md5(b"body").digest()).decode()
     s3.put_object(Bucket=bucket, Key="good", Body=b"body", ContentMD5=good)
@@ -221,23 +221,23 @@ def test_content_md5_is_checked(site, s3, bucket):
         ("bad", "InvalidDigest"),
         ("", "InvalidDigest"),
     ):
-        response = site.call("PUT", path, headers={"Content-MD5": value}, body=b"body")
+        response = harness.call("PUT", path, headers={"Content-MD5": value}, body=b"body")
         assert (response.status, response.code) == (400, code)
-    assert site.call("GET", path).status == 404
+    assert harness.call("GET", path).status == 404
 
 
-def test_put_without_content_length_is_411(site, bucket):
-    wire = site.signer.sign("PUT", f"/{bucket}/k")
+def test_put_without_content_length_is_411(harness, bucket):
+    wire = harness.signer.sign("PUT", f"/{bucket}/k")
     headers = {name: value for name, value in wire.headers.items() if name != "content-length"}
-    response = site.send(wire._replace(headers=headers))
+    response = harness.send(wire._replace(headers=headers))
     assert (response.status, response.code) == (411, "MissingContentLength")
 
 
-def test_put_over_five_gibibytes_is_rejected_before_the_body(site, bucket):
+def test_put_over_five_gibibytes_is_rejected_before_the_body(harness, bucket):
     """The EntityTooLarge error reports the allowed size."""
-    wire = site.signer.sign("PUT", f"/{bucket}/k", mode="UNSIGNED-PAYLOAD")
+    wire = harness.signer.sign("PUT", f"/{bucket}/k", mode="UNSIGNED-PAYLOAD")
     headers = {**wire.headers, "content-length": str(5 * 1024**3 + 1), "expect": "100-continue"}
-    response = site.send(wire._replace(headers=headers))
+    response = harness.send(wire._replace(headers=headers))
     assert (response.status, response.code) == (400, "EntityTooLarge")
     assert response.field("MaxSizeAllowed") == str(5 * 1024**3)
 
@@ -321,15 +321,15 @@ def test_object_tags_can_be_set_read_and_deleted(s3, bucket):
     assert client_error(s3.get_object_tagging, Bucket=bucket, Key="none") == ("NoSuchKey", 404)
 
 
-def test_tagging_does_not_change_last_modified(site, s3, bucket):
+def test_tagging_does_not_change_last_modified(harness, s3, bucket):
     """Scanners tag objects, and clients that sync by Last-Modified would download them again."""
     s3.put_object(Bucket=bucket, Key="k", Body=b"")
     where = ObjectName(CREDENTIALS.account, bucket, "k")
-    modified_us = site.run(site.store.get_object(where)).record.modified_us
+    modified_us = harness.run(harness.store.get_object(where)).record.modified_us
     s3.put_object_tagging(Bucket=bucket, Key="k", Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
-    assert site.run(site.store.get_object(where)).record.modified_us == modified_us
+    assert harness.run(harness.store.get_object(where)).record.modified_us == modified_us
     s3.delete_object_tagging(Bucket=bucket, Key="k")
-    assert site.run(site.store.get_object(where)).record.modified_us == modified_us
+    assert harness.run(harness.store.get_object(where)).record.modified_us == modified_us
 
 
 @pytest.mark.parametrize(
@@ -370,9 +370,9 @@ def test_without_versioning_there_is_one_version(s3, bucket):
     )
 
 
-def test_errors_carry_their_resource_and_request_ids(site, bucket):
+def test_errors_carry_their_resource_and_request_ids(harness, bucket):
     """The IDs in the error document match those in the headers."""
-    response = site.call("GET", f"/{bucket}/a%20b")
+    response = harness.call("GET", f"/{bucket}/a%20b")
     assert response.headers["content-type"] == "application/xml"
     assert response.field("Key") == "a%20b"
     assert response.field("Resource") == f"/{bucket}/a%2520b"
@@ -408,15 +408,15 @@ def test_delete_objects_reports_each_key(s3, bucket):
     assert remaining == [key for key in keys[10:] if key != "k13"]
 
 
-def test_delete_objects_requires_a_digest_and_valid_key_list(site, bucket):
+def test_delete_objects_requires_a_digest_and_valid_key_list(harness, bucket):
     """The body needs Content-MD5 or a checksum, and must list 1 to 1000 keys."""
     body = b"<Delete><Object><Key>a</Key></Object></Delete>"
     path = f"/{bucket}"
-    assert site.call("POST", path, ["delete"], body=body).code == "InvalidRequest"
+    assert harness.call("POST", path, ["delete"], body=body).code == "InvalidRequest"
 
     def call(body):
         md5 = b64encode(hashlib.md5(body).digest()).decode()
-        return site.call("POST", path, ["delete"], {"Content-MD5": md5}, body)
+        return harness.call("POST", path, ["delete"], {"Content-MD5": md5}, body)
 
     assert call(body).status == 200
     entry = b"<Object><Key>a</Key></Object>"
@@ -429,5 +429,5 @@ def test_delete_objects_requires_a_digest_and_valid_key_list(site, bucket):
     ):
         assert call(bad).code == "MalformedXML"
     wrong = b64encode(hashlib.md5(b"x").digest()).decode()
-    response = site.call("POST", path, ["delete"], {"Content-MD5": wrong}, body)
+    response = harness.call("POST", path, ["delete"], {"Content-MD5": wrong}, body)
     assert response.code == "BadDigest"

@@ -202,27 +202,27 @@ def test_locking_requires_a_bucket_with_object_lock(s3, bucket):
         assert client_error(call, **params, **more) == ("InvalidRequest", 400)
 
 
-def test_put_with_lock_headers_requires_a_checksum(site, s3, locking):
+def test_put_with_lock_headers_requires_a_checksum(harness, s3, locking):
     """AWS requires this, because corrupt locked data could not be fixed for years.
 
     A signed SHA-256 payload counts as a checksum.
     """
     headers = {"x-amz-object-lock-legal-hold": "ON"}
     sent = {"headers": headers, "body": b"x"}
-    rejected = site.call("PUT", f"/{locking}/k", **sent, mode="UNSIGNED-PAYLOAD")
+    rejected = harness.call("PUT", f"/{locking}/k", **sent, mode="UNSIGNED-PAYLOAD")
     assert (rejected.status, rejected.code) == (400, "InvalidRequest")
     headers["content-md5"] = "nd1Pc/0xxTJyhHWSKoTXNA=="
-    assert site.call("PUT", f"/{locking}/k", **sent, mode="UNSIGNED-PAYLOAD").code == "BadDigest"
+    assert harness.call("PUT", f"/{locking}/k", **sent, mode="UNSIGNED-PAYLOAD").code == "BadDigest"
     del headers["content-md5"]
-    assert site.call("PUT", f"/{locking}/k", **sent).status == 200
+    assert harness.call("PUT", f"/{locking}/k", **sent).status == 200
 
 
-def test_default_retention_does_not_require_a_checksum(site, s3, locking):
+def test_default_retention_does_not_require_a_checksum(harness, s3, locking):
     """Clients unaware of object lock, such as s3cmd and presigned uploads, keep working."""
     s3.put_object_lock_configuration(
         Bucket=locking, ObjectLockConfiguration=lock_configuration(Days=1)
     )
-    assert site.call("PUT", f"/{locking}/k", body=b"x", mode="UNSIGNED-PAYLOAD").status == 200
+    assert harness.call("PUT", f"/{locking}/k", body=b"x", mode="UNSIGNED-PAYLOAD").status == 200
     assert s3.head_object(Bucket=locking, Key="k")["ObjectLockMode"] == "GOVERNANCE"
 
 
@@ -273,11 +273,15 @@ def test_retention_time_respects_time_zone_and_milliseconds():
     assert lock.format_retain_until(until) == "2090-01-01T00:00:00.124Z"
 
 
-def test_symlink_cannot_be_locked(site, s3, bucket):
+def test_symlink_cannot_be_locked(harness, s3, bucket):
     """The symlink was created before object lock was enabled on the bucket."""
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
     store_object(
-        site, bucket, "link", b"", Draft("a/b", {large_objects.LINK: f"{bucket}/k"}, etag="e" * 32)
+        harness,
+        bucket,
+        "link",
+        b"",
+        Draft("a/b", {large_objects.LINK: f"{bucket}/k"}, etag="e" * 32),
     )
     put(s3, bucket)
     s3.put_object_lock_configuration(

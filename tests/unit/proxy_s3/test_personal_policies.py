@@ -10,7 +10,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from proxy.caller import AccessKey, IamAttributes, Identity
-from tests.unit.proxy_s3.s3_harness import Site
+from tests.unit.proxy_s3.s3_harness import S3Harness
 
 ACCESS, SECRET = "AKIAEXAMPLE0000BOB00", "secret"
 ALLOWED_RESOURCES = ["arn:aws:s3:::box/open/*", "arn:aws:s3:::new"]
@@ -30,8 +30,8 @@ STATEMENTS = [
 
 
 @pytest.fixture(scope="module")
-def site():
-    running = Site()
+def harness():
+    running = S3Harness()
     text = json.dumps({"Version": "2012-10-17", "Statement": STATEMENTS})
     bob = Identity("bob", "AUTH_admin", operator=False, reader=False, iam=IamAttributes(((text,),)))
     running.front._authenticator.keys[ACCESS] = AccessKey(SECRET, bob)
@@ -44,10 +44,10 @@ def site():
 
 
 @pytest.fixture(scope="module")
-def bob(site):
+def bob(harness):
     return boto3.client(
         "s3",
-        endpoint_url=f"http://{site.host}",
+        endpoint_url=f"http://{harness.host}",
         aws_access_key_id=ACCESS,
         aws_secret_access_key=SECRET,
         region_name="us-east-1",
@@ -90,9 +90,9 @@ def test_iam_user_can_do_only_what_the_policy_allows(bob, method, given, allowed
     assert status == 403 if not allowed else status < 300
 
 
-def test_batch_delete_is_authorized_per_key(site, bob):
+def test_batch_delete_is_authorized_per_key(harness, bob):
     """A denied key is not deleted and is reported as an error."""
-    site.client().put_object(Bucket="box", Key="open/gone")
+    harness.client().put_object(Bucket="box", Key="open/gone")
     keys = [{"Key": key} for key in ("open/gone", "shut/k")]
     response = bob.delete_objects(Bucket="box", Delete={"Objects": keys})
     assert [entry["Key"] for entry in response["Deleted"]] == ["open/gone"]
@@ -107,8 +107,10 @@ def test_listing_buckets_requires_its_own_permission(bob):
         bob.list_buckets()
 
 
-def test_swift_acls_do_not_apply_to_iam_users(site, bob):
+def test_swift_acls_do_not_apply_to_iam_users(harness, bob):
     """A Swift ACL for all token holders does not cover IAM users, which have no token."""
-    site.run(site.store.update_container("AUTH_admin", "box", {"swift:read": "*:*,AUTH_admin:*"}))
+    harness.run(
+        harness.store.update_container("AUTH_admin", "box", {"swift:read": "*:*,AUTH_admin:*"})
+    )
     with pytest.raises(ClientError, match="AccessDenied"):
         bob.get_object(Bucket="box", Key="shut/k")

@@ -28,10 +28,10 @@ FIELDS = [("key", "user/k"), ("acl", "private")]
 
 
 @pytest.mark.parametrize("version", [2, 4])
-def test_a_form_with_a_signed_policy_uploads(site, s3, bucket, version):
+def test_a_form_with_a_signed_policy_uploads(harness, s3, bucket, version):
     """Both signature versions give 204 with ETag and Location headers."""
     response = post_form(
-        site, bucket, encode_form(signed_fields(conditions_of(bucket), FIELDS, version=version))
+        harness, bucket, encode_form(signed_fields(conditions_of(bucket), FIELDS, version=version))
     )
     assert response.status == 204
     got = s3.get_object(Bucket=bucket, Key="user/k")
@@ -41,25 +41,25 @@ def test_a_form_with_a_signed_policy_uploads(site, s3, bucket, version):
 
 
 @pytest.mark.parametrize(("region", "status"), [("", 204), ("auto", 204), ("eu-west-1", 400)])
-def test_form_signature_must_name_this_region_or_none(site, bucket, region, status):
+def test_form_signature_must_name_this_region_or_none(harness, bucket, region, status):
     """The same rule applies to every other signature."""
     form = signed_fields(conditions_of(bucket), FIELDS, region=region)
-    assert post_form(site, bucket, encode_form(form)).status == status
+    assert post_form(harness, bucket, encode_form(form)).status == status
 
 
-def test_large_file_upload_streams_correctly(site, s3, bucket):
+def test_large_file_upload_streams_correctly(harness, s3, bucket):
     """The five-megabyte file contains text that resembles the boundary."""
     body = BIG + f"\r\n--{BOUNDARY[:-1]}\r\n--".encode() + b"\r\n" * 100
     assert (
         post_form(
-            site, bucket, encode_form(signed_fields(conditions_of(bucket), FIELDS), body)
+            harness, bucket, encode_form(signed_fields(conditions_of(bucket), FIELDS), body)
         ).status
         == 204
     )
     assert s3.get_object(Bucket=bucket, Key="user/k")["Body"].read() == body
 
 
-def test_boto3s_presigned_post_works(site, s3, bucket):
+def test_boto3s_presigned_post_works(harness, s3, bucket):
     post = s3.generate_presigned_post(
         bucket,
         "user/${filename}",
@@ -72,7 +72,7 @@ def test_boto3s_presigned_post_works(site, s3, bucket):
         ],
     )
     response = post_form(
-        site, bucket, encode_form(post["fields"].items(), filename="C:\\x\\näme.txt")
+        harness, bucket, encode_form(post["fields"].items(), filename="C:\\x\\näme.txt")
     )
     assert response.status == 201
     document = response.xml("PostResponse")
@@ -81,7 +81,7 @@ def test_boto3s_presigned_post_works(site, s3, bucket):
     assert (got["ContentType"], got["Metadata"]) == ("text/x", {"a": "b"})
 
 
-def test_success_action_redirect_returns_303_for_valid_urls(site, bucket):
+def test_success_action_redirect_returns_303_for_valid_urls(harness, bucket):
     """The 303 adds bucket, key and etag to the client's URL. An invalid URL is ignored."""
     for url, status in (
         ("http://localhost/done?x=1", 303),
@@ -90,7 +90,7 @@ def test_success_action_redirect_returns_303_for_valid_urls(site, bucket):
     ):
         fields = [*FIELDS, ("success_action_redirect", url)]
         policy = [*conditions_of(bucket), ["starts-with", "$success_action_redirect", ""]]
-        response = post_form(site, bucket, encode_form(signed_fields(policy, fields)))
+        response = post_form(harness, bucket, encode_form(signed_fields(policy, fields)))
         assert response.status == status
         assert "x" not in response.headers
         if status == 303:
@@ -133,40 +133,45 @@ def test_success_action_redirect_returns_303_for_valid_urls(site, bucket):
         (FIELDS, 5, (400, "InvalidPolicyDocument")),
     ],
 )
-def test_every_condition_is_enforced(site, bucket, fields, condition, want):
+def test_every_condition_is_enforced(harness, bucket, fields, condition, want):
     """Regression test for GHSA-w5fh-f8xh-5x3p.
 
     It violates prefix, exact match, content type and length conditions, and adds unlisted fields.
     """
     conditions = [*conditions_of(bucket), *([] if condition is None else [condition])]
-    assert outcome(post_form(site, bucket, encode_form(signed_fields(conditions, fields)))) == want
+    assert (
+        outcome(post_form(harness, bucket, encode_form(signed_fields(conditions, fields)))) == want
+    )
     if want[0] >= 400:
-        assert site.call("GET", f"/{bucket}/user/k").status == 404
+        assert harness.call("GET", f"/{bucket}/user/k").status == 404
 
 
-def test_forged_or_expired_policy_is_rejected(site, bucket):
+def test_forged_or_expired_policy_is_rejected(harness, bucket):
     conditions = conditions_of(bucket)
     for version in (2, 4):
         forged = signed_fields(conditions, FIELDS, secret="wrong", version=version)
-        assert outcome(post_form(site, bucket, encode_form(forged))) == (
+        assert outcome(post_form(harness, bucket, encode_form(forged))) == (
             403,
             "SignatureDoesNotMatch",
         )
         good = signed_fields(conditions, FIELDS, version=version)
         other = dict(signed_fields([{"bucket": bucket}], FIELDS, version=version))["policy"]
         changed = [(n, other if n == "policy" else v) for n, v in good]
-        assert outcome(post_form(site, bucket, encode_form(changed))) == (
+        assert outcome(post_form(harness, bucket, encode_form(changed))) == (
             403,
             "SignatureDoesNotMatch",
         )
         unknown = [(n, v.replace(ACCESS_KEY, "AKIDUNKNOWN")) for n, v in good]
-        assert outcome(post_form(site, bucket, encode_form(unknown))) == (403, "InvalidAccessKeyId")
+        assert outcome(post_form(harness, bucket, encode_form(unknown))) == (
+            403,
+            "InvalidAccessKeyId",
+        )
         unsigned = [(n, v) for n, v in good if "signature" not in n]
-        assert post_form(site, bucket, encode_form(unsigned)).status == 400
+        assert post_form(harness, bucket, encode_form(unsigned)).status == 400
     late = signed_fields(conditions, FIELDS, expires=-1)
-    assert outcome(post_form(site, bucket, encode_form(late))) == (403, "AccessDenied")
-    assert outcome(post_form(site, bucket, encode_form(FIELDS))) == (403, "AccessDenied")
-    assert site.call("GET", f"/{bucket}/user/k").status == 404
+    assert outcome(post_form(harness, bucket, encode_form(late))) == (403, "AccessDenied")
+    assert outcome(post_form(harness, bucket, encode_form(FIELDS))) == (403, "AccessDenied")
+    assert harness.call("GET", f"/{bucket}/user/k").status == 404
 
 
 @pytest.mark.parametrize(
@@ -187,75 +192,79 @@ def test_forged_or_expired_policy_is_rejected(site, bucket):
         "[" * 5000,
     ],
 )
-def test_malformed_policies_are_rejected(site, bucket, document):
+def test_malformed_policies_are_rejected(harness, bucket, document):
     """A valid signature does not prevent InvalidPolicyDocument."""
     fields = signed_fields([], FIELDS, document=document)
-    assert outcome(post_form(site, bucket, encode_form(fields))) == (400, "InvalidPolicyDocument")
+    assert outcome(post_form(harness, bucket, encode_form(fields))) == (
+        400,
+        "InvalidPolicyDocument",
+    )
 
 
-def test_a_policy_must_name_the_bucket(site, bucket):
+def test_a_policy_must_name_the_bucket(harness, bucket):
     """Otherwise one signed form could upload into every bucket of the account."""
     fields = signed_fields([{"key": "k"}], [("key", "k")])
-    assert outcome(post_form(site, bucket, encode_form(fields))) == (403, "AccessDenied")
+    assert outcome(post_form(harness, bucket, encode_form(fields))) == (403, "AccessDenied")
     fields = signed_fields([{"key": "k"}, {"bucket": bucket}], [("key", "k")])
-    assert post_form(site, bucket, encode_form(fields)).status == 204
+    assert post_form(harness, bucket, encode_form(fields)).status == 204
 
 
-def test_form_keys_are_opaque(site, s3, bucket):
+def test_form_keys_are_opaque(harness, s3, bucket):
     """Path traversal has no effect. Empty, overlong and NUL keys are rejected."""
     for key in ("../../etc/passwd", "%2e%2e/x", "a\\b", "//x"):
         fields = signed_fields([{"bucket": bucket}, ["starts-with", "$key", ""]], [("key", key)])
-        assert post_form(site, bucket, encode_form(fields)).status == 204
+        assert post_form(harness, bucket, encode_form(fields)).status == 204
         assert s3.get_object(Bucket=bucket, Key=key)["Body"].read() == b"content"
     for key, code in (("a\0b", 400), ("", 400), ("k" * 1025, 400)):
         fields = signed_fields([["starts-with", "$key", ""]], [("key", key)])
-        assert post_form(site, bucket, encode_form(fields)).status == code
+        assert post_form(harness, bucket, encode_form(fields)).status == code
 
 
-def test_fields_cannot_smuggle_headers(site, bucket):
+def test_fields_cannot_smuggle_headers(harness, bucket):
     """Line breaks are rejected in fields that become headers."""
     for name in ("Content-Type", "Cache-Control", "x-amz-meta-a"):
         fields = [*FIELDS, (name, "a\r\nSet-Cookie: x")]
         conditions = [*conditions_of(bucket), ["starts-with", f"${name}", ""]]
-        response = post_form(site, bucket, encode_form(signed_fields(conditions, fields)))
+        response = post_form(harness, bucket, encode_form(signed_fields(conditions, fields)))
         assert outcome(response) == (400, "InvalidArgument")
     conditions = [*conditions_of(bucket), ["starts-with", "$x-amz-meta-a: b", ""]]
     response = post_form(
-        site, bucket, encode_form(signed_fields(conditions, [*FIELDS, ("x-amz-meta-a: b", "c")]))
+        harness, bucket, encode_form(signed_fields(conditions, [*FIELDS, ("x-amz-meta-a: b", "c")]))
     )
     assert outcome(response) == (400, "InvalidArgument")
 
 
-def test_form_size_and_field_limits_are_enforced(site, bucket):
+def test_form_size_and_field_limits_are_enforced(harness, bucket):
     """Fields before the file may total 20 KiB. The file is required and the key must be unique."""
     conditions = [*conditions_of(bucket), ["starts-with", "$x-amz-meta-a", ""]]
     big = [*FIELDS, ("x-amz-meta-a", "x" * 21_000)]
-    response = post_form(site, bucket, encode_form(signed_fields(conditions, big)))
+    response = post_form(harness, bucket, encode_form(signed_fields(conditions, big)))
     assert response.code == "MaxPostPreDataLengthExceededError"
     assert (
-        post_form(site, bucket, encode_form(signed_fields(conditions, FIELDS), None)).status == 400
+        post_form(harness, bucket, encode_form(signed_fields(conditions, FIELDS), None)).status
+        == 400
     )
     twice = [*FIELDS, ("key", "user/l")]
     assert (
-        post_form(site, bucket, encode_form(signed_fields(conditions_of(bucket), twice))).status
+        post_form(harness, bucket, encode_form(signed_fields(conditions_of(bucket), twice))).status
         == 400
     )
 
 
-def test_fields_after_the_file_are_ignored(site, s3, bucket):
+def test_fields_after_the_file_are_ignored(harness, s3, bucket):
     """AWS documents that the file must be the last field."""
     body = encode_form(signed_fields(conditions_of(bucket), FIELDS), tail=[("submit", "Upload")])
-    assert post_form(site, bucket, body).status == 204
+    assert post_form(harness, bucket, body).status == 204
     assert s3.get_object(Bucket=bucket, Key="user/k")["Body"].read() == b"content"
 
 
-def test_a_form_to_a_missing_bucket_is_no_such_bucket(site):
+def test_a_form_to_a_missing_bucket_is_no_such_bucket(harness):
     """The bucket is checked after the policy has been validated."""
     fields = signed_fields([{"bucket": "missing"}, {"key": "k"}], [("key", "k")])
-    assert outcome(post_form(site, "missing", encode_form(fields))) == (404, "NoSuchBucket")
+    assert outcome(post_form(harness, "missing", encode_form(fields))) == (404, "NoSuchBucket")
 
 
-def test_form_digest_fields_are_verified(site, bucket):
+def test_form_digest_fields_are_verified(harness, bucket):
     for name, value, want in (
         ("content-md5", base64.b64encode(hashlib.md5(b"content").digest()).decode(), 204),
         ("content-md5", base64.b64encode(hashlib.md5(b"x").digest()).decode(), 400),
@@ -263,18 +272,18 @@ def test_form_digest_fields_are_verified(site, bucket):
     ):
         conditions = [*conditions_of(bucket), {name: value}]
         response = post_form(
-            site, bucket, encode_form(signed_fields(conditions, [*FIELDS, (name, value)]))
+            harness, bucket, encode_form(signed_fields(conditions, [*FIELDS, (name, value)]))
         )
         assert response.status == want
 
 
-def test_a_form_cut_at_any_byte_stores_nothing(site, bucket):
+def test_a_form_cut_at_any_byte_stores_nothing(harness, bucket):
     """The cuts fall inside the fields, the file and the boundary."""
     full_body = encode_form(signed_fields(conditions_of(bucket), FIELDS))
     for cut in range(0, len(full_body) - 2, 13):
-        response = post_form(site, bucket, full_body[:cut])
+        response = post_form(harness, bucket, full_body[:cut])
         assert 400 <= response.status < 500
-        assert site.call("GET", f"/{bucket}/user/k").status == 404
+        assert harness.call("GET", f"/{bucket}/user/k").status == 404
 
 
 @pytest.mark.parametrize("size", [1, 2, 5, 64, 1000])

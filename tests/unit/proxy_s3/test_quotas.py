@@ -12,16 +12,16 @@ from proxy.quota import Quotas
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES
 from tests.unit.proxy_s3.post_forms import encode_form, post_form, signed_fields
-from tests.unit.proxy_s3.s3_harness import CREDENTIALS, Site
+from tests.unit.proxy_s3.s3_harness import CREDENTIALS, S3Harness
 from tests.unit.proxy_s3.s3_requests import BIG
 from tests.unit.proxy_s3.signer import UNSIGNED
 
 ACCOUNT = CREDENTIALS.account
 
 
-def set_quotas(site, bucket, **quotas):
+def set_quotas(harness, bucket, **quotas):
     change = {f"meta:quota-{name}": str(value) for name, value in quotas.items()}
-    site.run(site.store.update_container(ACCOUNT, bucket, change))
+    harness.run(harness.store.update_container(ACCOUNT, bucket, change))
 
 
 def assert_quota_exceeded(call, **options):
@@ -31,11 +31,11 @@ def assert_quota_exceeded(call, **options):
     assert caught.value.response["ResponseMetadata"]["HTTPStatusCode"] == 403
 
 
-def test_quota_applies_to_puts_and_copies(site, s3, bucket):
+def test_quota_applies_to_puts_and_copies(harness, s3, bucket):
     other = bucket + "-source"
     s3.create_bucket(Bucket=other)
     s3.put_object(Bucket=other, Key="six", Body=b"123456")
-    set_quotas(site, bucket, bytes=10, count=3)
+    set_quotas(harness, bucket, bytes=10, count=3)
     s3.put_object(Bucket=bucket, Key="a", Body=b"12345")
     assert_quota_exceeded(s3.put_object, Bucket=bucket, Key="b", Body=b"123456")
     assert_quota_exceeded(s3.copy_object, Bucket=bucket, Key="b", CopySource=f"{other}/six")
@@ -51,18 +51,18 @@ def test_quota_applies_to_puts_and_copies(site, s3, bucket):
     assert_quota_exceeded(s3.put_object, Bucket=bucket, Key="d", Body=b"")
 
 
-def test_quota_applies_to_form_uploads(site, bucket):
-    set_quotas(site, bucket, bytes=10)
+def test_quota_applies_to_form_uploads(harness, bucket):
+    set_quotas(harness, bucket, bytes=10)
     fields = [("key", "a")]
     conditions = [{"bucket": bucket}, {"key": "a"}]
     form = signed_fields(conditions, fields)
-    assert post_form(site, bucket, encode_form(form, b"x" * 11)).code == "EntityTooLarge"
-    assert post_form(site, bucket, encode_form(form, b"x" * 10)).status == 204
-    assert post_form(site, bucket, encode_form(form, b"x")).code == "EntityTooLarge"
+    assert post_form(harness, bucket, encode_form(form, b"x" * 11)).code == "EntityTooLarge"
+    assert post_form(harness, bucket, encode_form(form, b"x" * 10)).status == 204
+    assert post_form(harness, bucket, encode_form(form, b"x")).code == "EntityTooLarge"
 
 
-def test_pending_parts_count_towards_the_quota(site, s3, bucket):
-    set_quotas(site, bucket, bytes=len(BIG) + 10)
+def test_pending_parts_count_towards_the_quota(harness, s3, bucket):
+    set_quotas(harness, bucket, bytes=len(BIG) + 10)
     ids = [s3.create_multipart_upload(Bucket=bucket, Key="big")["UploadId"] for _ in range(2)]
     where = {"Bucket": bucket, "Key": "big"}
     first = s3.upload_part(**where, UploadId=ids[0], PartNumber=1, Body=BIG)
@@ -87,23 +87,23 @@ def test_pending_parts_count_towards_the_quota(site, s3, bucket):
 
 
 def test_account_quota_is_enforced():
-    site = Site()
+    harness = S3Harness()
     try:
-        s3 = site.client()
+        s3 = harness.client()
         s3.create_bucket(Bucket="one")
-        site.run(site.store.update_account(ACCOUNT, {"swift:quota-bytes": "10"}))
+        harness.run(harness.store.update_account(ACCOUNT, {"swift:quota-bytes": "10"}))
         assert_quota_exceeded(s3.put_object, Bucket="one", Key="a", Body=b"x" * 11)
         s3.put_object(Bucket="one", Key="a", Body=b"x" * 10)
-        assert site.call("PUT", "/one/b", body=b"x", mode=UNSIGNED).code == "QuotaExceeded"
+        assert harness.call("PUT", "/one/b", body=b"x", mode=UNSIGNED).code == "QuotaExceeded"
     finally:
-        site.stop()
+        harness.stop()
 
 
 def test_pending_parts_in_all_buckets_count_towards_account_quota():
-    site = Site()
+    harness = S3Harness()
     try:
-        s3 = site.client()
-        site.run(site.store.update_account(ACCOUNT, {"swift:quota-bytes": "10"}))
+        s3 = harness.client()
+        harness.run(harness.store.update_account(ACCOUNT, {"swift:quota-bytes": "10"}))
         for number, size in enumerate((6, 4)):
             bucket = f"bucket-{number}"
             s3.create_bucket(Bucket=bucket)
@@ -114,7 +114,7 @@ def test_pending_parts_in_all_buckets_count_towards_account_quota():
             )
             s3.upload_part(**where, Body=b"x" * size)
     finally:
-        site.stop()
+        harness.stop()
 
 
 class NoCountingStore(MemoryStore):
@@ -143,9 +143,9 @@ class NoStatisticsStore(NoCountingStore):
 
 
 def test_list_buckets_reads_no_statistics():
-    site = Site(NoStatisticsStore(RealEnv().wall_us, POLICIES))
+    harness = S3Harness(NoStatisticsStore(RealEnv().wall_us, POLICIES))
     try:
-        site.run(site.store.create_container(ACCOUNT, "one", policy=None, change={}))
-        assert b"<Name>one</Name>" in site.call("GET", "/").body
+        harness.run(harness.store.create_container(ACCOUNT, "one", policy=None, change={}))
+        assert b"<Name>one</Name>" in harness.call("GET", "/").body
     finally:
-        site.stop()
+        harness.stop()

@@ -21,7 +21,7 @@ from proxy.s3.errors import MESSAGES
 from proxy.s3.route import OPERATIONS
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
-from tests.unit.proxy_s3.s3_harness import POLICIES, Site
+from tests.unit.proxy_s3.s3_harness import POLICIES, S3Harness
 
 MODEL = botocore.session.get_session().get_service_model("s3")
 ROUNDS = 8
@@ -165,23 +165,23 @@ def unknown_elements(element, shape) -> list[str]:
 
 
 @pytest.fixture(scope="module")
-def site():
+def harness():
     """Yield a test server with an encrypting store, overriding the package fixture."""
     env = RealEnv()
-    running = Site(encrypted(MemoryStore(env.wall_us, POLICIES), env))
+    running = S3Harness(encrypted(MemoryStore(env.wall_us, POLICIES), env))
     yield running
     running.stop()
 
 
 @pytest.fixture(scope="module")
-def s3(site):
-    return site.client()
+def s3(harness):
+    return harness.client()
 
 
 @pytest.fixture(scope="module")
-def lax(site):
+def lax(harness):
     """Return a client without parameter validation."""
-    return site.client(parameter_validation=False, request_checksum_calculation="when_required")
+    return harness.client(parameter_validation=False, request_checksum_calculation="when_required")
 
 
 @pytest.fixture

@@ -12,23 +12,23 @@ from lxml import etree
 from core.real import RealEnv
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted as encrypting
-from tests.unit.proxy_s3.s3_harness import POLICIES, Site
+from tests.unit.proxy_s3.s3_harness import POLICIES, S3Harness
 
 ARN = "arn:aws:kms:us-east-1:123456789012:alias/default"
 
 
 @pytest.fixture(scope="module")
-def site():
+def harness():
     """Override the package's harness with one whose store encrypts."""
     env = RealEnv()
-    running = Site(encrypting(MemoryStore(env.wall_us, POLICIES), env))
+    running = S3Harness(encrypting(MemoryStore(env.wall_us, POLICIES), env))
     yield running
     running.stop()
 
 
 @pytest.fixture(scope="module")
-def s3(site):
-    return site.client()
+def s3(harness):
+    return harness.client()
 
 
 def encryption_config(algorithm="aws:kms", key="", **more):

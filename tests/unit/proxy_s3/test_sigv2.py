@@ -213,7 +213,7 @@ def test_signed_chunks_are_rejected_with_sigv2():
         )
 
 
-def test_presigned_urls_of_boto3s_default_configuration_work(site, s3, bucket):
+def test_presigned_urls_of_boto3s_default_configuration_work(harness, s3, bucket):
     """For custom endpoints, boto3 presigns URLs with version 2 by default."""
     import http.client
 
@@ -223,7 +223,7 @@ def test_presigned_urls_of_boto3s_default_configuration_work(site, s3, bucket):
     parts = urlsplit(url)
 
     def send_request(method, target, body=None):
-        connection = http.client.HTTPConnection("127.0.0.1", site.port, timeout=20)
+        connection = http.client.HTTPConnection("127.0.0.1", harness.port, timeout=20)
         connection.request(method, target, body=body)
         response = connection.getresponse()
         data = response.read()
@@ -240,9 +240,9 @@ def test_presigned_urls_of_boto3s_default_configuration_work(site, s3, bucket):
     assert s3.get_object(Bucket=bucket, Key="new")["Body"].read() == b"body"
 
 
-def test_boto3_client_works_with_sigv2(site, bucket):
+def test_boto3_client_works_with_sigv2(harness, bucket):
     """The calls cover signed headers, subresources and metadata."""
-    client = site.client(signature_version="s3")
+    client = harness.client(signature_version="s3")
     client.put_object(Bucket=bucket, Key="a b+c", Body=b"x", Metadata={"a": "b"})
     assert client.get_object(Bucket=bucket, Key="a b+c")["Metadata"] == {"a": "b"}
     assert client.list_objects_v2(Bucket=bucket)["KeyCount"] == 1

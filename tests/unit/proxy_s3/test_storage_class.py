@@ -15,7 +15,7 @@ from proxy.s3.lifecycle import DAY_US
 from proxy.s3.storage_class import transition_target, validate_mapping
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES
-from tests.unit.proxy_s3.s3_harness import Site
+from tests.unit.proxy_s3.s3_harness import S3Harness
 
 CLASSES = {"STANDARD_IA": "erasure-2-1", "GLACIER_IR": "zfec-2-1"}
 LARGE = b"x" * 128 * 1024
@@ -44,15 +44,15 @@ class PolicyRecordingStore(MemoryStore):
 
 
 @pytest.fixture(scope="module")
-def site():
-    running = Site(PolicyRecordingStore(), classes=CLASSES)
+def harness():
+    running = S3Harness(PolicyRecordingStore(), classes=CLASSES)
     yield running
     running.stop()
 
 
 @pytest.fixture(scope="module")
-def s3(site):
-    return site.client()
+def s3(harness):
+    return harness.client()
 
 
 def put_rule(s3, bucket: str, **actions: Any) -> None:
@@ -60,21 +60,21 @@ def put_rule(s3, bucket: str, **actions: Any) -> None:
     s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [rule]})
 
 
-def run_pass_after_days(site, days: float, classes=CLASSES) -> LifecycleCounts:
-    worker = LifecycleWorker(site.env, site.store, classes=classes)
-    return site.run(worker.run_pass(site.env.wall_us() + int(days * DAY_US)))
+def run_pass_after_days(harness, days: float, classes=CLASSES) -> LifecycleCounts:
+    worker = LifecycleWorker(harness.env, harness.store, classes=classes)
+    return harness.run(worker.run_pass(harness.env.wall_us() + int(days * DAY_US)))
 
 
 def class_of(s3, bucket: str, key: str = "k", **options: str) -> str | None:
     return s3.head_object(Bucket=bucket, Key=key, **options).get("StorageClass")
 
 
-def test_responses_report_the_storage_class(site, s3, bucket) -> None:
+def test_responses_report_the_storage_class(harness, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x", StorageClass="STANDARD_IA")
     # This class has no policy.
     s3.put_object(Bucket=bucket, Key="b", Body=b"x", StorageClass="ONEZONE_IA")
-    assert site.store.policy_of["a"] == "erasure-2-1"
-    assert site.store.policy_of["b"] == ""
+    assert harness.store.policy_of["a"] == "erasure-2-1"
+    assert harness.store.policy_of["b"] == ""
     assert class_of(s3, bucket, "a") == "STANDARD_IA"
     assert class_of(s3, bucket, "b") == "ONEZONE_IA"
     expected = ["STANDARD_IA", "ONEZONE_IA"]
@@ -90,7 +90,7 @@ def test_responses_report_the_storage_class(site, s3, bucket) -> None:
         assert [entry["StorageClass"] for entry in page] == expected
 
 
-def test_copy_uses_the_requested_class_or_the_default(site, s3, bucket) -> None:
+def test_copy_uses_the_requested_class_or_the_default(harness, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="a", Body=b"x")
     source = {"Bucket": bucket, "Key": "a"}
     for options, policy in (
@@ -100,20 +100,22 @@ def test_copy_uses_the_requested_class_or_the_default(site, s3, bucket) -> None:
     ):
         s3.copy_object(Bucket=bucket, Key="b", CopySource=source, **options)
         assert class_of(s3, bucket, "b") == options.get("StorageClass")
-        assert site.store.policy_of["b"] == policy
+        assert harness.store.policy_of["b"] == policy
     s3.copy_object(Bucket=bucket, Key="c", CopySource={"Bucket": bucket, "Key": "b"})
     assert class_of(s3, bucket, "c") is None
-    assert site.store.policy_of["c"] == ""  # The bucket's policy, not the source's.
+    assert harness.store.policy_of["c"] == ""  # The bucket's policy, not the source's.
 
 
-def test_parts_use_the_storage_class_of_their_upload(site, s3, bucket) -> None:
+def test_parts_use_the_storage_class_of_their_upload(harness, s3, bucket) -> None:
     created = s3.create_multipart_upload(Bucket=bucket, Key="k", StorageClass="GLACIER_IR")
     upload = {"Bucket": bucket, "Key": "k", "UploadId": created["UploadId"]}
     s3.put_object(Bucket=bucket, Key="a", Body=b"copied")
     source = {"Bucket": bucket, "Key": "a"}
     part = s3.upload_part_copy(**upload, PartNumber=1, CopySource=source)["CopyPartResult"]
     parts = {
-        name: policy for name, policy in site.store.policy_of.items() if created["UploadId"] in name
+        name: policy
+        for name, policy in harness.store.policy_of.items()
+        if created["UploadId"] in name
     }
     assert "zfec-2-1" in parts.values()
     assert s3.list_parts(**upload)["StorageClass"] == "GLACIER_IR"
@@ -195,7 +197,7 @@ def test_transitions_that_aws_rejects_are_rejected(s3, bucket, actions, code) ->
     assert caught.value.response["Error"]["Code"] == code
 
 
-def test_objects_transition_when_due(site, s3, bucket) -> None:
+def test_objects_transition_when_due(harness, s3, bucket) -> None:
     put_response = s3.put_object(
         Bucket=bucket, Key="k", Body=LARGE, Metadata={"a": "b"}, Tagging="t=1"
     )
@@ -203,30 +205,30 @@ def test_objects_transition_when_due(site, s3, bucket) -> None:
     before = s3.head_object(Bucket=bucket, Key="k")
     transitions = [{"Days": 30, "StorageClass": "STANDARD_IA"}, {"Days": 60, **GLACIER_IR}]
     put_rule(s3, bucket, Transitions=transitions)
-    assert run_pass_after_days(site, 20) == LifecycleCounts()
+    assert run_pass_after_days(harness, 20) == LifecycleCounts()
     for days, name in ((35, "STANDARD_IA"), (70, "GLACIER_IR")):
-        assert run_pass_after_days(site, days) == LifecycleCounts(moved=1)
-        assert run_pass_after_days(site, days + 2) == LifecycleCounts()
+        assert run_pass_after_days(harness, days) == LifecycleCounts(moved=1)
+        assert run_pass_after_days(harness, days + 2) == LifecycleCounts()
         after = s3.head_object(Bucket=bucket, Key="k")
         assert after["StorageClass"] == name
-        assert site.store.policy_of["k"] == CLASSES[name]
+        assert harness.store.policy_of["k"] == CLASSES[name]
         for same in ("LastModified", "ETag", "Metadata", "ContentLength"):
             assert after[same] == before[same]
     assert put_response["ETag"] == after["ETag"]
     assert class_of(s3, bucket, "small") is None
 
 
-def test_transition_respects_size_and_tag_filters(site, s3, bucket) -> None:
+def test_transition_respects_size_and_tag_filters(harness, s3, bucket) -> None:
     for key, tag in (("a", "move=yes"), ("b", "move=no")):
         s3.put_object(Bucket=bucket, Key=key, Body=b"small", Tagging=tag)
     and_filter = {"Tags": [{"Key": "move", "Value": "yes"}], "ObjectSizeGreaterThan": 1}
     transition = {"Days": 0, **GLACIER_IR}
     put_rule(s3, bucket, Filter={"And": and_filter}, Transitions=[transition])
-    assert run_pass_after_days(site, 2) == LifecycleCounts(moved=1)
+    assert run_pass_after_days(harness, 2) == LifecycleCounts(moved=1)
     assert [class_of(s3, bucket, key) for key in "ab"] == ["GLACIER_IR", None]
 
 
-def test_noncurrent_versions_transition_even_if_locked(site, s3, bucket) -> None:
+def test_noncurrent_versions_transition_even_if_locked(harness, s3, bucket) -> None:
     s3.create_bucket(Bucket=f"{bucket}-locked", ObjectLockEnabledForBucket=True)
     where = {"Bucket": f"{bucket}-locked", "Key": "k"}
     ids = [
@@ -235,8 +237,8 @@ def test_noncurrent_versions_transition_even_if_locked(site, s3, bucket) -> None
     ]
     older = {"NoncurrentDays": 3, "NewerNoncurrentVersions": 1, **GLACIER_IR}
     put_rule(s3, where["Bucket"], NoncurrentVersionTransitions=[older])
-    assert run_pass_after_days(site, 1) == LifecycleCounts()
-    assert run_pass_after_days(site, 9) == LifecycleCounts(moved=2)
+    assert run_pass_after_days(harness, 1) == LifecycleCounts()
+    assert run_pass_after_days(harness, 9) == LifecycleCounts(moved=2)
     versions = s3.list_object_versions(Bucket=where["Bucket"])["Versions"]
     assert [version["VersionId"] for version in versions] == ids[::-1]
     version_classes = [version["StorageClass"] for version in versions]
@@ -245,25 +247,25 @@ def test_noncurrent_versions_transition_even_if_locked(site, s3, bucket) -> None
     assert legal_hold["LegalHold"]["Status"] == "ON"
 
 
-def test_transition_is_throttled_before_moving_data(site, s3, bucket) -> None:
+def test_transition_is_throttled_before_moving_data(harness, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=LARGE)
     put_rule(s3, bucket, Transitions=[{"Days": 0, **GLACIER_IR}])
     throttle_calls = []
 
     async def take(byte_count: int) -> None:
-        throttle_calls.append((byte_count, site.store.policy_of["k"]))
+        throttle_calls.append((byte_count, harness.store.policy_of["k"]))
 
-    worker = LifecycleWorker(site.env, site.store, classes=CLASSES, throttle=take)
-    assert site.run(worker.run_pass(site.env.wall_us() + 2 * DAY_US)).moved == 1
+    worker = LifecycleWorker(harness.env, harness.store, classes=CLASSES, throttle=take)
+    assert harness.run(worker.run_pass(harness.env.wall_us() + 2 * DAY_US)).moved == 1
     assert throttle_calls == [(len(LARGE), "")]
 
 
-def test_transition_to_an_unmapped_class_moves_no_data(site, s3, bucket) -> None:
+def test_transition_to_an_unmapped_class_moves_no_data(harness, s3, bucket) -> None:
     s3.put_object(Bucket=bucket, Key="k", Body=LARGE)
     put_rule(s3, bucket, Transitions=[{"Days": 0, **GLACIER_IR}])
-    assert run_pass_after_days(site, 3, classes={}) == LifecycleCounts(moved=1)
+    assert run_pass_after_days(harness, 3, classes={}) == LifecycleCounts(moved=1)
     assert class_of(s3, bucket) == "GLACIER_IR"
-    assert site.store.policy_of["k"] == ""
+    assert harness.store.policy_of["k"] == ""
 
 
 def test_objects_only_transition_to_colder_classes() -> None:

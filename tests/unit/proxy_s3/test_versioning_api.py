@@ -112,12 +112,12 @@ def test_suspended_versioning_creates_null_versions(s3, versioned):
     assert s3.delete_object(Bucket=versioned, Key="k")["VersionId"] == "null"
 
 
-def test_invalid_versioning_status_is_rejected(s3, bucket, site):
+def test_invalid_versioning_status_is_rejected(s3, bucket, harness):
     """MFA delete is rejected too, as not implemented."""
     body = b"<VersioningConfiguration><Status>On</Status></VersioningConfiguration>"
-    assert site.call("PUT", f"/{bucket}", ["versioning"], body=body).status == 400
+    assert harness.call("PUT", f"/{bucket}", ["versioning"], body=body).status == 400
     body = body.replace(b"On<", b"Enabled<").replace(b"</V", b"<MfaDelete>Enabled</MfaDelete></V")
-    assert site.call("PUT", f"/{bucket}", ["versioning"], body=body).status == 501
+    assert harness.call("PUT", f"/{bucket}", ["versioning"], body=body).status == 501
 
 
 def test_multipart_upload_creates_a_version(s3, versioned):
@@ -139,10 +139,10 @@ def test_version_listing_can_resume_within_a_key(s3, versioned):
     assert [row["VersionId"] for page in pages for row in page["Versions"]] == version_ids[::-1]
 
 
-def test_versioning_is_rejected_with_legacy_swift_archiving(s3, site, bucket):
+def test_versioning_is_rejected_with_legacy_swift_archiving(s3, harness, bucket):
     """Swift's legacy versioning modes and S3 versioning are mutually exclusive."""
     change = {"swift:archive": "stack/old"}
-    site.run(site.store.update_container(CREDENTIALS.account, bucket, change))
+    harness.run(harness.store.update_container(CREDENTIALS.account, bucket, change))
     status = {"Status": "Enabled"}
     error = client_error(s3.put_bucket_versioning, Bucket=bucket, VersioningConfiguration=status)
     assert error == ("InvalidBucketState", 409)

@@ -12,7 +12,7 @@ from proxy.s3 import website
 from proxy.s3.errors import S3Error
 from proxy.s3.website import Redirect, Rule, Website, redirect_url
 from proxy.s3.xml import parse
-from tests.unit.proxy_s3.s3_harness import CREDENTIALS, HttpResponse, Site
+from tests.unit.proxy_s3.s3_harness import CREDENTIALS, HttpResponse, S3Harness
 from tests.unit.proxy_s3.signer import RawRequest
 
 INDEX = "<IndexDocument><Suffix>index.html</Suffix></IndexDocument>"
@@ -22,43 +22,43 @@ COUNT = itertools.count(1)
 class WebsiteClient(NamedTuple):
     """Client for a website that is served from its own bucket."""
 
-    site: Site
+    harness: S3Harness
     name: str
 
     def get(
         self, path: str, *, method: str = "GET", host: str = "", **headers: str
     ) -> HttpResponse:
         request_headers = {name.replace("_", "-"): value for name, value in headers.items()}
-        host = host or f"{self.name}.s3-website.localhost:{self.site.port}"
-        return self.site.send(RawRequest(method, path, {"host": host, **request_headers}, b""))
+        host = host or f"{self.name}.s3-website.localhost:{self.harness.port}"
+        return self.harness.send(RawRequest(method, path, {"host": host, **request_headers}, b""))
 
 
 @pytest.fixture(scope="module")
-def host_site():
-    site = Site()
-    yield site
-    site.stop()
+def host_harness():
+    harness = S3Harness()
+    yield harness
+    harness.stop()
 
 
 @pytest.fixture(scope="module")
-def client(host_site):
-    return host_site.client()
+def client(host_harness):
+    return host_harness.client()
 
 
 @pytest.fixture
-def web(host_site, client):
+def web(host_harness, client):
     """Create a public website with an index page, a folder and no error document."""
     name = f"web-{next(COUNT)}"
     client.create_bucket(Bucket=name)
-    publish(host_site, name)
+    publish(host_harness, name)
     for key in ("index.html", "docs/index.html", "docs/a.html"):
         client.put_object(Bucket=name, Key=key, Body=key.encode(), ContentType="text/html")
     configure(client, name)
-    return WebsiteClient(host_site, name)
+    return WebsiteClient(host_harness, name)
 
 
-def publish(site, name, acl=".r:*"):
-    site.run(site.store.update_container(CREDENTIALS.account, name, {"swift:read": acl}))
+def publish(harness, name, acl=".r:*"):
+    harness.run(harness.store.update_container(CREDENTIALS.account, name, {"swift:read": acl}))
 
 
 def configure(client, name, **more):
@@ -197,9 +197,9 @@ def test_website_allows_only_get_and_head(web):
     assert b"<li>Code: MethodNotAllowed</li>" in response.body
 
 
-def test_a_private_bucket_is_private_as_a_website(web, host_site):
+def test_a_private_bucket_is_private_as_a_website(web, host_harness):
     for acl in ("", "AUTH_other"):
-        publish(host_site, web.name, acl)
+        publish(host_harness, web.name, acl)
         response = web.get("/")
         assert (response.status, response.headers["x-amz-error-code"]) == (403, "AccessDenied")
         assert web.get("/docs").status == 403
@@ -231,7 +231,7 @@ def test_error_pages_escape_request_data(web):
 def test_missing_bucket_or_configuration_gives_a_404_page(web, client):
     client.create_bucket(Bucket="no-website")
     for name, code in (("nowhere", b"NoSuchBucket"), ("no-website", b"NoSuchWebsiteConfiguration")):
-        response = WebsiteClient(web.site, name).get("/")
+        response = WebsiteClient(web.harness, name).get("/")
         assert response.status == 404
         assert b"<li>Code: " + code in response.body
         assert b"<li>BucketName: " + name.encode() in response.body
@@ -296,7 +296,7 @@ def test_routing_rules_redirect_by_prefix_or_error_code(web, client):
     }
     configure(client, web.name, RoutingRules=[not_found_rule, prefix_rule])
     response = web.get("/docs/a.html")
-    host = f"http://{web.name}.s3-website.localhost:{web.site.port}"
+    host = f"http://{web.name}.s3-website.localhost:{web.harness.port}"
     assert (response.status, response.headers["location"]) == (301, f"{host}/documents/a.html")
     response = web.get("/missing%20page?x=1")
     assert (response.status, response.headers["location"]) == (

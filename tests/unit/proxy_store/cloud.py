@@ -97,7 +97,7 @@ class Cloud:
             if node.up and any(node.device().blob(blob, n) for n in range(3))
         ]
 
-    def spoil(self, number: int, needle: bytes) -> int:
+    def corrupt(self, number: int, needle: bytes) -> int:
         """Flip a bit in every occurrence of `needle` on a node's disk and return the count."""
         count = 0
         for data in self.cluster.nodes[number].disk_state.segments():

@@ -194,8 +194,8 @@ def test_corrupt_pieces_are_never_returned(container: str, bearable: int) -> Non
         assert len(holders) == 3
         for count, number in enumerate(holders, start=1):
             for n in range(0, 100, 7):
-                cloud.spoil(number, random.Random(n).randbytes(1000))
-                cloud.spoil(number, random.Random(n).randbytes(1000)[:16])
+                cloud.corrupt(number, random.Random(n).randbytes(1000))
+                cloud.corrupt(number, random.Random(n).randbytes(1000)[:16])
             for data in cloud.cluster.nodes[number].disk_state.segments():
                 at = data.find(blob)
                 data[at + 2000] ^= 0xFF

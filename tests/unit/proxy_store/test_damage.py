@@ -38,7 +38,7 @@ def test_a_damaged_register_is_read_listed_and_healed() -> None:
         node.device().log.roll()
         await cloud.put("last", b"x")
         for body in bodies.values():
-            cloud.spoil(2, body[100:200])
+            cloud.corrupt(2, body[100:200])
         node.kill(power_loss=True)
         node.start()
         await asyncio.sleep(3)
@@ -74,7 +74,7 @@ def test_damaged_record_that_only_one_replica_accepted_is_repaired() -> None:
         node = cloud.cluster.nodes[target.device]
         node.device().log.roll()
         await registers.mutate(register._replace(name=b"last"), lambda _: NewRecord(b"\xa3old"))
-        assert cloud.spoil(target.device, body)
+        assert cloud.corrupt(target.device, body)
         node.kill(power_loss=True)
         node.start()
         await asyncio.sleep(10)  # The restarted device rejects ballots below its promise ceiling.

@@ -24,7 +24,7 @@ class FakeLink:
         self.up = status != LOST
         self.asked_at: list[float] = []
         self.open: set[int] = set()
-        self.told: list[bytes] = []
+        self.notified: list[bytes] = []
         self.immediate = 0
         self.slow_until_s: dict[int, float] = {}
 
@@ -50,7 +50,7 @@ class FakeLink:
 
     def notify(self, operation: int, device: int, head: bytes, body: Any) -> None:
         del operation, device, body
-        self.told.append(head)
+        self.notified.append(head)
 
     def abandon(self, number: int) -> None:
         self.open.discard(number)
@@ -195,5 +195,5 @@ def test_uncalled_replicas_can_be_notified_afterwards() -> None:
         return links
 
     links = run(scenario)
-    assert [link.told for link in links] == [[], [b"1"], []]
+    assert [link.notified for link in links] == [[], [b"1"], []]
     assert [link.immediate for link in links] == [1, 0, 1]

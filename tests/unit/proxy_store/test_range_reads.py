@@ -42,7 +42,7 @@ def test_unreadable_ranges_give_none_and_others_succeed() -> None:
         coded = await cloud.put("coded", BODIES["o0"], "coded")
         beyond = (objects["o1"], len(BODIES["o1"]) - 5, 6)
         for number in range(4):
-            cloud.spoil(number, BODIES["o2"][100:140])
+            cloud.corrupt(number, BODIES["o2"][100:140])
         results = await cloud.store.read_byte_ranges(
             [(coded, 0, 9), beyond, (objects["o2"], 0, 9), (objects["o3"], 0, 9)]
         )

@@ -32,7 +32,7 @@ CREDENTIALS = RootCredentials(
 )
 
 
-class Site:
+class SwiftServer:
     """Running Swift test server.
 
     `store` is the in-memory store, and `run` executes a coroutine in the server's loop.
@@ -74,20 +74,20 @@ class Site:
 
 
 @pytest.fixture(scope="module")
-def site() -> Iterator[Site]:
-    running = Site()
+def harness() -> Iterator[SwiftServer]:
+    running = SwiftServer()
     yield running
     running.stop()
 
 
 @pytest.fixture
-def swift(site: Site) -> Iterator[Client]:
+def swift(harness: SwiftServer) -> Iterator[Client]:
     """Yield an authenticated client for an account that no other test uses."""
-    client = Client(site.port)
+    client = Client(harness.port)
     response = client.request(
         "GET", "/auth/v1.0", {"X-Auth-User": "admin:admin", "X-Auth-Key": "correct horse"}
     )
     client.token = response.header("x-auth-token")
-    client.account = "AUTH_" + site.env.random_bytes(6).hex()
+    client.account = "AUTH_" + harness.env.random_bytes(6).hex()
     yield client
     client.close()

@@ -144,12 +144,12 @@ def test_info_and_healthcheck_need_no_token(swift):
     assert (response.status, response.body) == (200, b"OK")
 
 
-def test_healthcheck_fails_if_too_few_devices_are_reachable(swift, site):
+def test_healthcheck_fails_if_too_few_devices_are_reachable(swift, harness):
     """Load balancers then send clients to other nodes until this one recovers."""
-    site.health_problem = NO_QUORUM
+    harness.health_problem = NO_QUORUM
     response = swift.request("GET", "/healthcheck")
     assert (response.status, response.body) == (503, b"too few storage devices are reachable")
-    site.health_problem = ""
+    harness.health_problem = ""
     assert swift.request("GET", "/healthcheck").status == 200
 
 

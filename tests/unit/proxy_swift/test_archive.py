@@ -106,22 +106,22 @@ def test_put_rejected_after_its_body_leaves_no_restorable_version(swift):
     assert archived_objects(swift) == []
 
 
-def test_writer_needs_no_permission_on_the_archive(swift, site):
+def test_writer_needs_no_permission_on_the_archive(swift, harness):
     enable_archiving(swift, "Versions")
     swift("POST", "c", headers={"X-Container-Write": "*:*", "X-Container-Read": "*:*"})
     put(swift, b"1")
-    bob = token_header(site, "AUTH_bob")
+    bob = token_header(harness, "AUTH_bob")
     assert swift("PUT", "c", "o", body=b"2", headers=bob).status == 201
     assert swift("GET", "old", headers=bob).status == 403
     assert swift("DELETE", "c", "o", headers=bob).status == 204
     assert swift("GET", "c", "o", headers=bob).body == b"1"
 
 
-def token_header(site, account):
+def token_header(harness, account):
 
-    expires_s = site.env.wall_us() // 1_000_000 + 1000
+    expires_s = harness.env.wall_us() // 1_000_000 + 1000
     return {
-        "X-Auth-Token": seal(site.credentials.token_key, Claims("u", account, False, expires_s))
+        "X-Auth-Token": seal(harness.credentials.token_key, Claims("u", account, False, expires_s))
     }
 
 

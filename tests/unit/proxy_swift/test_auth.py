@@ -10,12 +10,12 @@ LOGIN = {"X-Auth-User": "admin:admin", "X-Auth-Key": "correct horse"}
 
 
 @pytest.fixture
-def token_of(site):
+def token_of(harness):
     """Return a function that issues tokens for any identity."""
 
     def issue_token(user, account, *, admin=False, life_s=1000):
-        expires_s = site.env.wall_us() // 1_000_000 + life_s
-        return seal(site.credentials.token_key, Claims(user, account, admin, expires_s))
+        expires_s = harness.env.wall_us() // 1_000_000 + life_s
+        return seal(harness.credentials.token_key, Claims(user, account, admin, expires_s))
 
     return issue_token
 

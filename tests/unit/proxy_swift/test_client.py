@@ -18,9 +18,9 @@ pytestmark = [
 
 
 @pytest.fixture
-def connection(site):
+def connection(harness):
     client = swiftclient.Connection(
-        authurl=f"{site.url}/auth/v1.0", user="admin:admin", key="correct horse", retries=0
+        authurl=f"{harness.url}/auth/v1.0", user="admin:admin", key="correct horse", retries=0
     )
     yield client
     client.close()
@@ -60,13 +60,13 @@ def test_full_listing_spans_multiple_pages(connection):
 
 
 @pytest.mark.parametrize("use_slo", [True, False])
-def test_segmented_upload_can_be_downloaded_and_deleted(site, tmp_path, use_slo):
+def test_segmented_upload_can_be_downloaded_and_deleted(harness, tmp_path, use_slo):
     data = os.urandom(1_000_003)
     path = tmp_path / "big"
     path.write_bytes(data)
     container = f"seg{int(use_slo)}"
     options = {
-        "auth": f"{site.url}/auth/v1.0",
+        "auth": f"{harness.url}/auth/v1.0",
         "user": "admin:admin",
         "key": "correct horse",
         "auth_version": "1.0",
@@ -86,12 +86,12 @@ def test_segmented_upload_can_be_downloaded_and_deleted(site, tmp_path, use_slo)
         assert list(service.list(container=f"{container}_segments")) == []
 
 
-def test_client_bulk_delete(site, connection):
+def test_client_bulk_delete(harness, connection):
     connection.put_container("many")
     for index in range(30):
         connection.put_object("many", f"ö {index}", b"x")
     options = {
-        "auth": f"{site.url}/auth/v1.0",
+        "auth": f"{harness.url}/auth/v1.0",
         "user": "admin:admin",
         "key": "correct horse",
         "auth_version": "1.0",

@@ -126,7 +126,7 @@ def test_copy_validates_source_body_and_if_none_match(box):
     assert box("PUT", "d", "o", headers={**COPY_FROM, "If-None-Match": "*"}).status == 412
 
 
-def test_copy_preserves_s3_tags_and_checksum(box, site):
+def test_copy_preserves_s3_tags_and_checksum(box, harness):
     """The copy drops the source's upload ID, and with X-Fresh-Metadata it also drops the tags."""
     preserved = {
         "s3:tags": "team=blue",
@@ -139,11 +139,11 @@ def test_copy_preserves_s3_tags_and_checksum(box, site):
         yield b"hello"
 
     source = ObjectName(box.account, "c", "s3")
-    site.run(site.store.put_object(source, body(), lambda _: draft))
+    harness.run(harness.store.put_object(source, body(), lambda _: draft))
 
     def copy_and_get_attributes(**headers):
         box("COPY", "c", "s3", headers={"Destination": "d/o", **headers})
-        stored = site.run(site.store.get_object(ObjectName(box.account, "d", "o")))
+        stored = harness.run(harness.store.get_object(ObjectName(box.account, "d", "o")))
         return dict(stored.record.attributes)
 
     assert copy_and_get_attributes() == preserved

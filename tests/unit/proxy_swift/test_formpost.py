@@ -81,7 +81,7 @@ def test_redirect_includes_status(box):
     assert box("HEAD", "c", "g").status == 404
 
 
-def test_unsigned_form_is_not_metered(box, site):
+def test_unsigned_form_is_not_metered(box, harness):
     """An unsigned form is redirected like a valid upload, but no account is metered for it."""
     body = b'--b\r\nContent-Disposition: form-data; name="redirect"\r\n\r\nhttp://x/\r\n--b--\r\n'
     request = Request(
@@ -89,7 +89,7 @@ def test_unsigned_form_is_not_metered(box, site):
     )
     request.body.feed(body)
     request.body.finish()
-    assert site.run(site.front.handle(request)).status == 303
+    assert harness.run(harness.front.handle(request)).status == 303
     assert BUCKET_CONTEXT_KEY not in request.context
 
 

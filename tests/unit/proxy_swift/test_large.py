@@ -444,7 +444,7 @@ def test_replacing_unversioned_segment_breaks_versioned_manifest(box):
     assert box("GET", "c", "big").status == 409
 
 
-def test_object_lock_container_rejects_manifests_and_symlinks(box, site):
+def test_object_lock_container_rejects_manifests_and_symlinks(box, harness):
     """Locking a manifest or symlink would protect no data, so every write path rejects them.
 
     A full copy of the data is accepted.
@@ -454,7 +454,7 @@ def test_object_lock_container_rejects_manifests_and_symlinks(box, site):
     box("PUT", "c", "many", headers={"X-Object-Manifest": "s/a"})
     box("PUT", "l", headers={"X-Versions-Enabled": "true"})
     lock = {BUCKET: bucket_attribute(BucketLock())}
-    site.run(site.store.update_container(box.account, "l", lock))
+    harness.run(harness.store.update_container(box.account, "l", lock))
     box("PUT", "l", "plain", body=b"1")
     body = json.dumps([{"path": "/s/a"}]).encode()
     rejected = [

@@ -253,17 +253,17 @@ def test_metadata_limits(box):
     assert put(X_Object_Meta_A=b"\xff") == 400
 
 
-def test_metadata_update_does_not_remove_legal_hold(site, swift):
+def test_metadata_update_does_not_remove_legal_hold(harness, swift):
     """A version under legal hold rejects POST and keeps the hold."""
     swift("PUT", "c")
-    site.run(site.store.update_container(swift.account, "c", {"versioning": "enabled"}))
+    harness.run(harness.store.update_container(swift.account, "c", {"versioning": "enabled"}))
     swift("PUT", "c", "o", body=b"x")
     object_name = ObjectName(swift.account, "c", "o")
 
     def add_legal_hold(record):
         return Draft(record.content_type, {"lock:hold": "ON"}, etag=record.etag)
 
-    site.run(site.store.update_object(object_name, add_legal_hold))
+    harness.run(harness.store.update_object(object_name, add_legal_hold))
     assert swift("POST", "c", "o", headers={"X-Object-Meta-A": "1"}).status == 403
-    attributes = site.run(site.store.get_object(object_name)).record.attributes
+    attributes = harness.run(harness.store.get_object(object_name)).record.attributes
     assert attributes == {"lock:hold": "ON"}

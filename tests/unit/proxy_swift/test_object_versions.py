@@ -125,13 +125,13 @@ def test_specific_version_can_be_copied(box):
     assert box("GET", "c", "q").body == b"one"
 
 
-def test_expired_version_can_be_copied_and_restored(box, site):
+def test_expired_version_can_be_copied_and_restored(box, harness):
     """An expired object remains available as an ordinary version."""
     first = put_version(box, b"one", **{"X-Delete-After": "1000"})
-    (object_name,) = [name for name in site.store._objects if name.account == box.account]
-    entry = site.store._objects[object_name]
+    (object_name,) = [name for name in harness.store._objects if name.account == box.account]
+    entry = harness.store._objects[object_name]
     record = structs.replace(entry.record, expires_s=1)
-    site.store._objects[object_name] = entry._replace(record=record)
+    harness.store._objects[object_name] = entry._replace(record=record)
     assert box("GET", "c", "o").status == 404
     query = f"version-id={first}"
     assert box("COPY", "c", "o", query=query, headers={"Destination": "c/p"}).status == 201
@@ -215,10 +215,10 @@ def test_large_objects_have_versions(box):
     assert "slo_etag" in list_versions(box, "prefix=big")[1]
 
 
-def test_post_changes_metadata_but_not_version_or_lock(box, site):
+def test_post_changes_metadata_but_not_version_or_lock(box, harness):
     version = put_version(box, b"one")
     preserved = {"s3:owner": "AUTH_x", "s3:acl": "", "s3:tags": "a=b"}
-    objects = site.store._objects
+    objects = harness.store._objects
     (object_name,) = [name for name in objects if name.account == box.account]
     objects[object_name].record.attributes.update(preserved)
     assert box("POST", "c", "o", headers={"X-Object-Meta-New": "1"}).status == 202
@@ -234,9 +234,9 @@ def test_post_changes_metadata_but_not_version_or_lock(box, site):
     assert box("DELETE", "c", "o", query=f"version-id={version}").status == 403
 
 
-def test_new_versions_get_bucket_default_retention(box, site):
+def test_new_versions_get_bucket_default_retention(box, harness):
     lock = '{"mode":"COMPLIANCE","days":1}'
-    site.run(site.store.update_container(box.account, "c", {"s3:object-lock": lock}))
+    harness.run(harness.store.update_container(box.account, "c", {"s3:object-lock": lock}))
     version = put_version(box, b"one", **{"X-Delete-After": "1000"})
     assert box("DELETE", "c", "o", query=f"version-id={version}").status == 403
     assert box("DELETE", "c", "o").status == 204

@@ -22,7 +22,7 @@ def box(swift):
 
 
 @pytest.fixture
-def rule(box, site):
+def rule(box, harness):
     """Return a function that sets a one-statement policy on container `c`."""
 
     def put(effect, principal, *actions, resource="*", **more):
@@ -34,16 +34,16 @@ def rule(box, site):
             **more,
         }
         text = json.dumps({"Version": "2012-10-17", "Statement": statement})
-        site.run(site.store.update_container(box.account, "c", {"s3:policy": text}))
+        harness.run(harness.store.update_container(box.account, "c", {"s3:policy": text}))
 
     return put
 
 
 @pytest.fixture
-def bob(site):
-    expires_s = site.env.wall_us() // 1_000_000 + 1000
+def bob(harness):
+    expires_s = harness.env.wall_us() // 1_000_000 + 1000
     claims = Claims("bob", "AUTH_bob", admin=False, expires_s=expires_s)
-    return {"X-Auth-Token": seal(site.credentials.token_key, claims)}
+    return {"X-Auth-Token": seal(harness.credentials.token_key, claims)}
 
 
 def temp_url_query(box, method, name="o", container="c"):
@@ -154,25 +154,25 @@ def test_older_versions_require_a_policy_grant(box, rule, bob):
     assert len(box("GET", "c", query="versions", headers=bob).json()) == 2
 
 
-def test_public_access_block_rejects_public_acls(box, site):
+def test_public_access_block_rejects_public_acls(box, harness):
     """With BlockPublicAcls set, a new ACL is accepted only if it is not public."""
     change = {"s3:public-access-block": "1000"}
-    site.run(site.store.update_container(box.account, "c", change))
+    harness.run(harness.store.update_container(box.account, "c", change))
     for header in (".r:*", "*:*", "AUTH_bob,.r:example.com"):
         assert box("POST", "c", headers={"X-Container-Read": header}).status == 403
     assert box("POST", "c", headers={"X-Container-Read": "AUTH_bob,.r:-*"}).status == 204
 
 
-def test_write_grant_allows_only_new_objects(box, site, bob):
+def test_write_grant_allows_only_new_objects(box, harness, bob):
     """An object written through Swift belongs to the container's account, not to the writer."""
     grant = {"s3:acl": f"WRITE={canonical_id('AUTH_bob')}"}
-    site.run(site.store.update_container(box.account, "c", grant))
+    harness.run(harness.store.update_container(box.account, "c", grant))
     assert box("PUT", "c", "o", body=b"y", headers=bob).status == 403
     assert box("PUT", "c", "new", body=b"y", headers=bob).status == 201
     assert box("PUT", "c", "new", body=b"z", headers=bob).status == 403
 
 
-def test_version_condition_applies_to_segment_not_manifest(box, site, bob):
+def test_version_condition_applies_to_segment_not_manifest(box, harness, bob):
     """A policy denies one version of a segment that a manifest still references."""
 
     def set_policy(container, *statements):
@@ -181,7 +181,7 @@ def test_version_condition_applies_to_segment_not_manifest(box, site, bob):
             {"Principal": "*", "Resource": resource_arns, **statement} for statement in statements
         ]
         text = json.dumps({"Version": "2012-10-17", "Statement": rules})
-        site.run(site.store.update_container(box.account, container, {"s3:policy": text}))
+        harness.run(harness.store.update_container(box.account, container, {"s3:policy": text}))
 
     for name in ("open", "s"):
         box("PUT", name, headers={"X-Versions-Enabled": "true"})

@@ -25,14 +25,14 @@ def box(swift):
     return swift
 
 
-def test_stalled_upload_returns_408(box, site):
+def test_stalled_upload_returns_408(box, harness):
     """python-swiftclient retries a segment after 408 but gives up after 400."""
-    connection = http.client.HTTPConnection("127.0.0.1", site.port, timeout=20)
+    connection = http.client.HTTPConnection("127.0.0.1", harness.port, timeout=20)
     connection.putrequest("PUT", box.at("c", "slow"))
     connection.putheader("X-Auth-Token", box.token)
     connection.putheader("Content-Length", "100")
     connection.endheaders(b"half")
-    site.run(stall(site.server))
+    harness.run(stall(harness.server))
     assert connection.getresponse().status == 408
     connection.close()
     assert box("GET", "c", "slow").status == 404
@@ -80,7 +80,7 @@ def test_repeated_container_put_respects_metadata_limit(box):
     assert box("PUT", "c", headers={"X-Container-Meta-N0": ""}).status == 202
 
 
-def test_part_of_s3_multipart_object_can_be_copied(box, site):
+def test_part_of_s3_multipart_object_can_be_copied(box, harness):
     marks = (PartMark(1, 2, "a" * 32), PartMark(2, 3, "b" * 32))
 
     async def body():
@@ -88,7 +88,7 @@ def test_part_of_s3_multipart_object_can_be_copied(box, site):
 
     object_name = ObjectName(box.account, "c", "parts")
     draft = Draft("t/x", {}, etag="c" * 32 + "-2", parts=marks)
-    site.run(site.store.put_object(object_name, body(), lambda _: draft))
+    harness.run(harness.store.put_object(object_name, body(), lambda _: draft))
     headers = {"Destination": "c/second"}
     assert box("COPY", "c", "parts", query="part-number=2", headers=headers).status == 201
     assert box("GET", "c", "second").body == b"llo"

@@ -7,20 +7,20 @@ import json
 import pytest
 
 from tests.support import virtual_time
-from tests.support.sqs_harness import ACCOUNTS, SqsSite
+from tests.support.sqs_harness import ACCOUNTS, SqsHarness
 
 OWNER, OTHER = ACCOUNTS["own"], ACCOUNTS["other"]
 ARN = f"arn:aws:sqs:local:{OWNER}:"
 
 
 def in_both_protocols(test):
-    """Run a test in virtual time, and pass it a site and a client of the project "own"."""
+    """Run a test in virtual time, and pass it a harness and a client of the project "own"."""
 
     @pytest.mark.parametrize("protocol", ["json", "query"])
     def wrapper(protocol):
         async def start(world):
-            site = SqsSite(world.env(), protocol)
-            await test(site, site.client())
+            harness = SqsHarness(world.env(), protocol)
+            await test(harness, harness.client())
 
         virtual_time.run(start)
 

@@ -12,13 +12,13 @@ from queued.engine.records import Subscription
 URL = "http://example.com/hook"
 
 
-def subscribe_to_queue(site, name: str, endpoint: str, **options) -> None:
+def subscribe_to_queue(harness, name: str, endpoint: str, **options) -> None:
     source, scheme = subscriptions.queue_source(name), endpoint.partition(":")[0]
     attributes = {"options": json.dumps(options)}
     record = Subscription(source, "", scheme, endpoint, confirmed=True, attributes=attributes)
-    site.transact(lambda t: subscriptions.create(t, record, fifo=name.endswith(".fifo")))
+    harness.transact(lambda t: subscriptions.create(t, record, fifo=name.endswith(".fifo")))
 
 
-def post(site, name: str, body: object, **options) -> None:
+def post(harness, name: str, body: object, **options) -> None:
     outgoing = Outgoing(encode_payload(Payload(json.dumps(body), is_json=True)), **options)
-    site.transact(lambda t: subscriptions.post(t, queues.get(t, name), outgoing))
+    harness.transact(lambda t: subscriptions.post(t, queues.get(t, name), outgoing))

@@ -29,7 +29,7 @@ from queued.sqs import wire as sqs_wire
 from queued.storage.project import READ_BYTES_PER_S
 from tests.support import virtual_time
 from tests.support.queue_engine import create_queue, receive, send
-from tests.unit.queued.zaqar_harness import CLIENT, QUEUE, Site, caller
+from tests.unit.queued.zaqar_harness import CLIENT, QUEUE, ZaqarHarness, caller
 
 OWNER_ACCOUNT, OTHER_ACCOUNT = "1" * 12, "2" * 12
 TOPIC = f"arn:aws:sns:here:{OWNER_ACCOUNT}:t"
@@ -37,7 +37,7 @@ SUBSCRIPTIONS = f"{QUEUE}/subscriptions"
 HOOK = {"subscriber": "https://example.com/hook"}
 
 
-class Daemon(Site):
+class Daemon(ZaqarHarness):
     """All APIs behind the daemon's dispatcher. `call` still reaches Zaqar directly."""
 
     def restart(self, **settings) -> None:
@@ -99,69 +99,69 @@ def test_grant_to_a_bucket_does_not_cover_a_foreign_bucket_of_the_same_name():
 
 
 @with_daemon
-async def test_policy_denies_a_signed_url_on_every_path(site):
-    url = await site.share(paths=["messages", "subscriptions"], methods=["POST", "DELETE"])
+async def test_policy_denies_a_signed_url_on_every_path(harness):
+    url = await harness.share(paths=["messages", "subscriptions"], methods=["POST", "DELETE"])
     paths, methods = (tuple(url[name].split(",")) for name in ("url_paths", "url_methods"))
     signed = SignedUrl(paths, methods, url["url_expires"], url["url_signature"])
     alarm = Document("p", "q", {}, signed_url=signed)
-    assert await site.post_internally(alarm) == 200
-    await site.set_policy(policy("sqs:*", "Deny"))
-    assert await site.post_internally(alarm) == 403
-    assert await site.post_internally(Document("p", "q", {})) == 403
-    assert await site.status("DELETE", f"{SUBSCRIPTIONS}/id", **url) == 403
+    assert await harness.post_internally(alarm) == 200
+    await harness.set_policy(policy("sqs:*", "Deny"))
+    assert await harness.post_internally(alarm) == 403
+    assert await harness.post_internally(Document("p", "q", {})) == 403
+    assert await harness.status("DELETE", f"{SUBSCRIPTIONS}/id", **url) == 403
 
 
 @with_daemon
-async def test_subscription_ends_with_the_signed_url_that_created_it(site):
-    expires = format_seconds(site.ring.env.wall_us() + 100_000_000)
-    url = await site.share(paths=["subscriptions"], methods=["POST"], expires=expires)
-    assert await site.status("POST", SUBSCRIPTIONS, HOOK | {"ttl": 10**9}, **url) == 201
+async def test_subscription_ends_with_the_signed_url_that_created_it(harness):
+    expires = format_seconds(harness.ring.env.wall_us() + 100_000_000)
+    url = await harness.share(paths=["subscriptions"], methods=["POST"], expires=expires)
+    assert await harness.status("POST", SUBSCRIPTIONS, HOOK | {"ttl": 10**9}, **url) == 201
     await asyncio.sleep(101)
-    assert (await site.call("GET", SUBSCRIPTIONS)).body["subscriptions"] == []
+    assert (await harness.call("GET", SUBSCRIPTIONS)).body["subscriptions"] == []
 
 
 @with_daemon
-async def test_access_rules_limit_the_urls_and_dead_letters_of_a_token(site):
+async def test_access_rules_limit_the_urls_and_dead_letters_of_a_token(harness):
     for methods, status in ((["POST"], 200), (["GET"], 403), (["DELETE"], 403)):
         scope = {"methods": methods}
-        assert await site.status("POST", f"{QUEUE}/share", scope, token="limited") == status
+        assert await harness.status("POST", f"{QUEUE}/share", scope, token="limited") == status
     rules = [AccessRule("messaging", "PUT", QUEUE)]
-    site.authenticator.callers["narrow"] = caller("p", "member")._replace(access_rules=rules)
-    assert await site.status("DELETE", QUEUE) == 204
-    assert await site.status("PUT", QUEUE, {"_dead_letter_queue": "x"}, token="narrow") == 403
+    harness.authenticator.callers["narrow"] = caller("p", "member")._replace(access_rules=rules)
+    assert await harness.status("DELETE", QUEUE) == 204
+    assert await harness.status("PUT", QUEUE, {"_dead_letter_queue": "x"}, token="narrow") == 403
 
 
 @with_daemon
-async def test_reader_does_not_get_the_credentials_of_a_subscriber(site):
+async def test_reader_does_not_get_the_credentials_of_a_subscriber(harness):
     options = {"post_headers": {"Authorization": "Bearer secret"}}
-    await site.call("POST", SUBSCRIPTIONS, HOOK | {"options": options})
+    await harness.call("POST", SUBSCRIPTIONS, HOOK | {"options": options})
     for token, is_shown in (("member", True), ("reader", False)):
-        listing = await site.call("GET", SUBSCRIPTIONS, token=token)
+        listing = await harness.call("GET", SUBSCRIPTIONS, token=token)
         assert ("secret" in str(listing.body)) == is_shown
 
 
 @with_daemon
-async def test_subscriptions_of_an_alarm_can_be_listed(site):
-    await site.post_internally(
+async def test_subscriptions_of_an_alarm_can_be_listed(harness):
+    await harness.post_internally(
         Document("p", "q", {}, subscribers=(HOOK["subscriber"],), subscription_ttl_s=99)
     )
-    assert (await site.call("GET", SUBSCRIPTIONS)).body["subscriptions"][0]["ttl"] == 99
+    assert (await harness.call("GET", SUBSCRIPTIONS)).body["subscriptions"][0]["ttl"] == 99
 
 
 @with_daemon
-async def test_another_project_cannot_obtain_or_replace_a_subscription(site):
-    await site.sns("CreateTopic", Name="t")
+async def test_another_project_cannot_obtain_or_replace_a_subscription(harness):
+    await harness.sns("CreateTopic", Name="t")
     grant = {"AttributeName": "Policy", "AttributeValue": policy("sns:Subscribe")}
-    await site.sns("SetTopicAttributes", TopicArn=TOPIC, **grant)
+    await harness.sns("SetTopicAttributes", TopicArn=TOPIC, **grant)
     form = {"TopicArn": TOPIC, "Protocol": "https", "Endpoint": HOOK["subscriber"]}
-    assert (await site.sns("Subscribe", **form))[0] == 200
-    assert (await site.sns("Subscribe", "stranger", **form))[0] == 403
+    assert (await harness.sns("Subscribe", **form))[0] == 200
+    assert (await harness.sns("Subscribe", "stranger", **form))[0] == 403
 
 
 @with_daemon
-async def test_policy_validation_reveals_no_principals_without_permission(site):
-    site.authenticator.absent.add("3" * 12)
-    await site.sqs("CreateQueue", QueueName="q")
+async def test_policy_validation_reveals_no_principals_without_permission(harness):
+    harness.authenticator.absent.add("3" * 12)
+    await harness.sqs("CreateQueue", QueueName="q")
     attributes = {"Policy": policy("sqs:*", Principal={"AWS": "3" * 12})}
     for action, parameters in {
         "CreateQueue": {"QueueName": "q", "Attributes": attributes},
@@ -170,71 +170,71 @@ async def test_policy_validation_reveals_no_principals_without_permission(site):
             "QueueUrl": "q", "Label": "l", "AWSAccountIds": ["3" * 12], "Actions": ["*"]
         },
     }.items():  # fmt: skip
-        assert (await site.sqs(action, "reader", **parameters))[0] == 403
-        assert (await site.sqs(action, **parameters))[0] == 400
+        assert (await harness.sqs(action, "reader", **parameters))[0] == 403
+        assert (await harness.sqs(action, **parameters))[0] == 400
 
 
 class CpuClock:
     """A replacement for `Env.cpu_s`, which only `spend` advances."""
 
-    def __init__(self, site: Daemon) -> None:
+    def __init__(self, harness: Daemon) -> None:
         self.used_s = 0.0
-        site.ring.env.cpu_s = lambda: self.used_s
+        harness.ring.env.cpu_s = lambda: self.used_s
 
     def spend(self, seconds: float) -> None:
         self.used_s += seconds
 
 
 @with_daemon
-async def test_costly_operations_leave_half_of_the_time_to_other_projects(site):
-    clock, loop, times_s = CpuClock(site), asyncio.get_running_loop(), []
+async def test_costly_operations_leave_half_of_the_time_to_other_projects(harness):
+    clock, loop, times_s = CpuClock(harness), asyncio.get_running_loop(), []
 
     def costly(_) -> None:
         clock.spend(0.5)
         times_s.append(loop.time())
 
-    flood = asyncio.gather(*(site.project.run(costly) for _ in range(4)))
-    assert (await site.sqs("ListQueues", "stranger"))[0] == 200
+    flood = asyncio.gather(*(harness.project.run(costly) for _ in range(4)))
+    assert (await harness.sqs("ListQueues", "stranger"))[0] == 200
     assert len(times_s) == 1
     await flood
     assert times_s[-1] - times_s[0] >= 1.5
 
 
 @with_daemon
-async def test_costly_requests_are_throttled_before_they_are_parsed(site):
-    clock, parse = CpuClock(site), sqs_wire.parse_request
+async def test_costly_requests_are_throttled_before_they_are_parsed(harness):
+    clock, parse = CpuClock(harness), sqs_wire.parse_request
     with mock.patch.object(sqs_wire, "parse_request", lambda *a: clock.spend(0.6) or parse(*a)):
-        replies = await asyncio.gather(*(site.sqs("ListQueues") for _ in range(5)))
+        replies = await asyncio.gather(*(harness.sqs("ListQueues") for _ in range(5)))
     assert ["RequestThrottled" in body for _, body in replies] == [False] + [True] * 4
     assert clock.used_s == 0.6
-    assert (await site.sqs("ListQueues", "stranger"))[0] == 200
+    assert (await harness.sqs("ListQueues", "stranger"))[0] == 200
     await asyncio.sleep(1)
-    assert (await site.sqs("ListQueues"))[0] == 200
+    assert (await harness.sqs("ListQueues"))[0] == 200
 
 
 @with_daemon
-async def test_large_form_is_not_parsed_before_authentication(site):
+async def test_large_form_is_not_parsed_before_authentication(harness):
     body = "Action=Unsubscribe&x=" + "%ff" * 10_000
     for token in ("", "forged"):
-        assert (await site.send(wire.SNS, "POST", "/", body, token))[0] in {401, 403}
+        assert (await harness.send(wire.SNS, "POST", "/", body, token))[0] in {401, 403}
 
 
 @with_daemon
-async def test_forged_signatures_do_not_throttle_the_holders_of_signed_urls(site):
-    url = await site.share()
-    site.restart(requests_per_s=2)
+async def test_forged_signatures_do_not_throttle_the_holders_of_signed_urls(harness):
+    url = await harness.share()
+    harness.restart(requests_per_s=2)
     request = wire.ZAQAR, "GET", f"{QUEUE}/messages"
     forged = url | {"url_signature": "0", "peer": "192.0.2.66"}
-    assert [(await site.send(*request, **forged))[0] for _ in range(3)] == [404, 404, 503]
-    statuses = [(await site.send(*request, peer=f"192.0.2.{n}", **url))[0] for n in range(3)]
+    assert [(await harness.send(*request, **forged))[0] for _ in range(3)] == [404, 404, 503]
+    statuses = [(await harness.send(*request, peer=f"192.0.2.{n}", **url))[0] for n in range(3)]
     assert statuses == [200, 200, 503]
 
 
 @with_daemon
-async def test_long_names_and_deep_values_are_rejected_briefly(site):
+async def test_long_names_and_deep_values_are_rejected_briefly(harness):
     for status, body in (
-        await site.sqs("GetQueueUrl", "swift", QueueName="x" * 10_000),
-        await site.sns("CreateTopic", "swift", Name="x" * 10_000),
+        await harness.sqs("GetQueueUrl", "swift", QueueName="x" * 10_000),
+        await harness.sns("CreateTopic", "swift", Name="x" * 10_000),
     ):
         assert (status, len(body) < 1000) == (400, True)
     deep = functools.reduce(lambda inner, _: [inner], range(10_000), [])
@@ -242,40 +242,40 @@ async def test_long_names_and_deep_values_are_rejected_briefly(site):
 
 
 @with_daemon
-async def test_receive_attempts_count_against_a_quota(site):
-    site.restart(messages=3)
-    await create_queue(site.project, "q.fifo", fifo=True)
-    await send(site.project, "q.fifo", "body", group="g")
+async def test_receive_attempts_count_against_a_quota(harness):
+    harness.restart(messages=3)
+    await create_queue(harness.project, "q.fifo", fifo=True)
+    await send(harness.project, "q.fifo", "body", group="g")
     options = {"QueueUrl": "q.fifo", "VisibilityTimeout": 0}
     replies = [
-        await site.sqs("ReceiveMessage", ReceiveRequestAttemptId=n, **options) for n in "abcd"
+        await harness.sqs("ReceiveMessage", ReceiveRequestAttemptId=n, **options) for n in "abcd"
     ]
     assert [status for status, _ in replies] == [200, 200, 200, 403]
 
 
 @with_daemon
-async def test_large_reads_of_a_project_are_spread_over_time(site):
-    await create_queue(site.project, "q")
-    await send(site.project, "q", "x" * 2**19)
-    batch, loop = [(await receive(site.project, "q"))[0].message], asyncio.get_running_loop()
+async def test_large_reads_of_a_project_are_spread_over_time(harness):
+    await create_queue(harness.project, "q")
+    await send(harness.project, "q", "x" * 2**19)
+    batch, loop = [(await receive(harness.project, "q"))[0].message], asyncio.get_running_loop()
     started_s = loop.time()
-    await asyncio.gather(*(site.project.payloads(batch) for _ in range(9)))
+    await asyncio.gather(*(harness.project.payloads(batch) for _ in range(9)))
     assert loop.time() - started_s >= 2**22 / READ_BYTES_PER_S
 
 
 @with_daemon
-async def test_one_publication_evaluates_few_large_queue_policies(site):
-    await site.sns("CreateTopic", Name="t")
+async def test_one_publication_evaluates_few_large_queue_policies(harness):
+    await harness.sns("CreateTopic", Name="t")
     attributes = {"Policy": policy("sqs:*", Sid="x" * 20_000)}
     for number in range(20):
-        await create_queue(site.project, f"q{number}", attributes=attributes)
+        await create_queue(harness.project, f"q{number}", attributes=attributes)
         endpoint = f"arn:aws:sqs:here:{OWNER_ACCOUNT}:q{number}"
         raw = {"Attributes.entry.1.key": "RawMessageDelivery", "Attributes.entry.1.value": "true"}
-        await site.sns("Subscribe", TopicArn=TOPIC, Protocol="sqs", Endpoint=endpoint, **raw)
-    assert (await site.sns("Publish", TopicArn=TOPIC, Message="m"))[0] == 200
-    indexes = site.project.log.state.indexes
+        await harness.sns("Subscribe", TopicArn=TOPIC, Protocol="sqs", Endpoint=endpoint, **raw)
+    assert (await harness.sns("Publish", TopicArn=TOPIC, Message="m"))[0] == 200
+    indexes = harness.project.log.state.indexes
     assert 0 < sum(len(indexes[f"q{number}"]) for number in range(20)) < 20
-    assert site.project.log.state.message_count == 20  # The delivery worker handles the rest.
+    assert harness.project.log.state.message_count == 20  # The delivery worker handles the rest.
 
 
 def test_relay_bounds_the_unauthenticated_bodies_of_each_address(monkeypatch):
@@ -306,9 +306,9 @@ def test_relay_bounds_the_unauthenticated_bodies_of_each_address(monkeypatch):
 
 
 @with_daemon
-async def test_woken_polls_share_the_time_slice(site):
-    clock, numbers = CpuClock(site), []
-    await create_queue(site.project, "q")
+async def test_woken_polls_share_the_time_slice(harness):
+    clock, numbers = CpuClock(harness), []
+    await create_queue(harness.project, "q")
 
     def costly(transaction) -> list:
         if received := messages.receive(transaction, queues.get(transaction, "q"), 1, 0):
@@ -316,15 +316,15 @@ async def test_woken_polls_share_the_time_slice(site):
             numbers.append(transaction.number)
         return received
 
-    polls = asyncio.gather(*(site.project.poll(costly, "q", 20) for _ in range(3)))
+    polls = asyncio.gather(*(harness.project.poll(costly, "q", 20) for _ in range(3)))
     await asyncio.sleep(1)
-    await send(site.project, "q", "body")
+    await send(harness.project, "q", "body")
     assert all(await polls)
     assert len(set(numbers)) == 3
 
 
 @with_daemon
-async def test_changes_have_audit_events_even_if_the_client_hangs_up(site):
+async def test_changes_have_audit_events_even_if_the_client_hangs_up(harness):
     summaries = []
 
     def record(request, operation, status, _) -> None:
@@ -333,14 +333,14 @@ async def test_changes_have_audit_events_even_if_the_client_hangs_up(site):
         summaries.append((summary, result_of(status)))
 
     with mock.patch.object(AUDIT, "record_request", record):
-        await site.sqs("CreateQueue", QueueName="q")
-        await site.sqs("SendMessage", QueueUrl="q", MessageBody="m")
-        await site.sqs("PurgeQueue", "stranger", QueueUrl=f"http://host/{OWNER_ACCOUNT}/q")
-        await site.sns("CreateTopic", Name="t")
-        await site.sns("Publish", TopicArn=TOPIC, Message="m")
-        await site.send(wire.ZAQAR, "POST", f"{QUEUE}/claims")
-        await site.send(wire.ZAQAR, "PUT", "/v2/queues/z")
-        abandoned = asyncio.create_task(site.sqs("DeleteQueue", QueueUrl="q"))
+        await harness.sqs("CreateQueue", QueueName="q")
+        await harness.sqs("SendMessage", QueueUrl="q", MessageBody="m")
+        await harness.sqs("PurgeQueue", "stranger", QueueUrl=f"http://host/{OWNER_ACCOUNT}/q")
+        await harness.sns("CreateTopic", Name="t")
+        await harness.sns("Publish", TopicArn=TOPIC, Message="m")
+        await harness.send(wire.ZAQAR, "POST", f"{QUEUE}/claims")
+        await harness.send(wire.ZAQAR, "PUT", "/v2/queues/z")
+        abandoned = asyncio.create_task(harness.sqs("DeleteQueue", QueueUrl="q"))
         await asyncio.sleep(0)
         abandoned.cancel()
         await asyncio.wait([abandoned])

@@ -11,19 +11,19 @@ import pytest
 from queued.delivery import slots
 from queued.delivery.outbox import LEASE_S
 from queued.engine import subscriptions
-from tests.support import sns_site, virtual_time
+from tests.support import sns_harness, virtual_time
 from tests.unit.queued.subscriptions import URL, post, subscribe_to_queue
 
-site = sns_site.site
+harness = sns_harness.harness
 
 
 @pytest.fixture
-def topic(site) -> str:
-    return site.sns.create_topic(Name="t")["TopicArn"]
+def topic(harness) -> str:
+    return harness.sns.create_topic(Name="t")["TopicArn"]
 
 
-def gaps_s(site) -> list[int]:
-    return [round(b.time_s - a.time_s) for a, b in itertools.pairwise(site.posted)]
+def gaps_s(harness) -> list[int]:
+    return [round(b.time_s - a.time_s) for a, b in itertools.pairwise(harness.posted)]
 
 
 def trust(name: str) -> str:
@@ -45,65 +45,65 @@ RETRIES = {
         (404, {}, []),
     ],
 )
-def test_retries_end_in_the_dead_letter_queue(site, topic, status, policy, expected_s):
-    redrive = {"deadLetterTargetArn": site.queue("dead")}
-    site.subscribe(topic, URL, DeliveryPolicy=policy, RedrivePolicy=redrive)
-    site.statuses[URL] = status
-    site.sns.publish(TopicArn=topic, Message="m")
-    site.wait(200)
-    assert gaps_s(site) == expected_s
-    assert site.bodies("dead") == [site.posted[0].body.decode()]
-    assert site.transact(lambda t: t.state.message_count) == 0
+def test_retries_end_in_the_dead_letter_queue(harness, topic, status, policy, expected_s):
+    redrive = {"deadLetterTargetArn": harness.queue("dead")}
+    harness.subscribe(topic, URL, DeliveryPolicy=policy, RedrivePolicy=redrive)
+    harness.statuses[URL] = status
+    harness.sns.publish(TopicArn=topic, Message="m")
+    harness.wait(200)
+    assert gaps_s(harness) == expected_s
+    assert harness.bodies("dead") == [harness.posted[0].body.decode()]
+    assert harness.transact(lambda t: t.state.message_count) == 0
 
 
-def test_a_message_for_a_missing_queue_becomes_a_dead_letter(site, topic):
-    dead = site.queue("dead")
+def test_a_message_for_a_missing_queue_becomes_a_dead_letter(harness, topic):
+    dead = harness.queue("dead")
     redrive = {"deadLetterTargetArn": dead}
-    site.subscribe(topic, dead + "-missing", RedrivePolicy=redrive, RawMessageDelivery="true")
-    site.sns.publish(TopicArn=topic, Message="m")
-    site.wait()
-    assert site.bodies("dead") == ["m"]
+    harness.subscribe(topic, dead + "-missing", RedrivePolicy=redrive, RawMessageDelivery="true")
+    harness.sns.publish(TopicArn=topic, Message="m")
+    harness.wait()
+    assert harness.bodies("dead") == ["m"]
 
 
-def test_throttle_policy_and_content_type(site, topic):
+def test_throttle_policy_and_content_type(harness, topic):
     policy = {
         "throttlePolicy": {"maxReceivesPerSecond": 2},
         "requestPolicy": {"headerContentType": "application/json"},
     }
-    site.subscribe(topic, URL, DeliveryPolicy=policy)
+    harness.subscribe(topic, URL, DeliveryPolicy=policy)
     entries = [{"Id": str(number), "Message": "m"} for number in range(6)]
-    site.sns.publish_batch(TopicArn=topic, PublishBatchRequestEntries=entries)
-    site.wait(5)
-    assert gaps_s(site) == [0, 1, 0, 1, 0]
-    assert site.posted[0].headers["Content-Type"] == "application/json"
+    harness.sns.publish_batch(TopicArn=topic, PublishBatchRequestEntries=entries)
+    harness.wait(5)
+    assert gaps_s(harness) == [0, 1, 0, 1, 0]
+    assert harness.posted[0].headers["Content-Type"] == "application/json"
 
 
-def test_another_daemon_repeats_an_interrupted_delivery(site, topic):
-    site.subscribe(topic, URL)
-    site.statuses[URL] = None
-    site.sns.publish(TopicArn=topic, Message="m")
-    site.wait()
-    site.restart()
-    site.statuses[URL] = 200
-    site.run(site.service.maintain())
-    site.wait(300)
-    assert gaps_s(site) == [LEASE_S]
+def test_another_daemon_repeats_an_interrupted_delivery(harness, topic):
+    harness.subscribe(topic, URL)
+    harness.statuses[URL] = None
+    harness.sns.publish(TopicArn=topic, Message="m")
+    harness.wait()
+    harness.restart()
+    harness.statuses[URL] = 200
+    harness.run(harness.service.maintain())
+    harness.wait(300)
+    assert gaps_s(harness) == [LEASE_S]
 
 
-def test_slow_endpoints_do_not_delay_a_healthy_one(site):
+def test_slow_endpoints_do_not_delay_a_healthy_one(harness):
     for name in ("slow", "fast"):
-        site.queue(name)
+        harness.queue(name)
     for number in range(40):
-        site.statuses[f"{URL}{number}"] = None
-        subscribe_to_queue(site, "slow", f"{URL}{number}")
-    subscribe_to_queue(site, "fast", URL)
-    post(site, "slow", 1)
-    site.wait(1)
-    assert len(site.posted) == slots.SLOTS_PER_PROJECT
-    site.wait(40)
-    post(site, "fast", 2)
-    site.wait(0.5)
-    assert URL in [request.url for request in site.posted]
+        harness.statuses[f"{URL}{number}"] = None
+        subscribe_to_queue(harness, "slow", f"{URL}{number}")
+    subscribe_to_queue(harness, "fast", URL)
+    post(harness, "slow", 1)
+    harness.wait(1)
+    assert len(harness.posted) == slots.SLOTS_PER_PROJECT
+    harness.wait(40)
+    post(harness, "fast", 2)
+    harness.wait(0.5)
+    assert URL in [request.url for request in harness.posted]
 
 
 def test_busy_projects_leave_slots_for_others():
@@ -122,50 +122,54 @@ def test_busy_projects_leave_slots_for_others():
     virtual_time.run(scenario)
 
 
-def test_zaqar_notifications_retry_and_keep_fifo_order(site):
-    site.queue("q.fifo")
-    subscribe_to_queue(site, "q.fifo", URL, post_headers={"X-Key": "v", "host": "internal"})
-    site.statuses[URL] = 503
+def test_zaqar_notifications_retry_and_keep_fifo_order(harness):
+    harness.queue("q.fifo")
+    subscribe_to_queue(harness, "q.fifo", URL, post_headers={"X-Key": "v", "host": "internal"})
+    harness.statuses[URL] = 503
     for body in ({"n": 1}, {"n": 2}):
-        post(site, "q.fifo", body, group="g", ttl_s=600)
-    site.wait(179)
-    site.statuses[URL] = 200
-    site.wait(60)
-    assert gaps_s(site) == [0, 0, 0, 5, 5, 5, 5, 10, 15, 20, 25, 30, 30, 30, 0]
-    assert [request.json["body"]["n"] for request in site.posted] == [1] * 15 + [2]
+        post(harness, "q.fifo", body, group="g", ttl_s=600)
+    harness.wait(179)
+    harness.statuses[URL] = 200
+    harness.wait(60)
+    assert gaps_s(harness) == [0, 0, 0, 5, 5, 5, 5, 10, 15, 20, 25, 30, 30, 30, 0]
+    assert [request.json["body"]["n"] for request in harness.posted] == [1] * 15 + [2]
     expected = {"body": {"n": 2}, "ttl": 600, "queue_name": "q.fifo"}
-    assert site.posted[-1].json == expected | {"Message_Type": "Notification"}
-    assert site.posted[-1].headers.keys() == {"Content-Type", "X-Key", subscriptions.ROUTE_HEADER}
+    assert harness.posted[-1].json == expected | {"Message_Type": "Notification"}
+    assert harness.posted[-1].headers.keys() == {
+        "Content-Type",
+        "X-Key",
+        subscriptions.ROUTE_HEADER,
+    }
 
 
-def test_a_loop_of_trust_subscriptions_ends(site):
+def test_a_loop_of_trust_subscriptions_ends(harness):
     template = json.dumps({"messages": [{"body": "$zaqar_message$", "ttl": 60}]})
     for name, target in ("ab", "ba"):
-        site.queue(name)
-        subscribe_to_queue(site, name, trust(target), post_data=template)
-    post(site, "a", "m", ttl_s=100)
-    site.wait(10)
-    assert [json.loads(body)["body"] for body in site.bodies("b")] == ["m"]
-    assert len(site.drain("a")) == 2
+        harness.queue(name)
+        subscribe_to_queue(harness, name, trust(target), post_data=template)
+    post(harness, "a", "m", ttl_s=100)
+    harness.wait(10)
+    assert [json.loads(body)["body"] for body in harness.bodies("b")] == ["m"]
+    assert len(harness.drain("a")) == 2
 
 
-def test_amplification_is_bounded(site, monkeypatch):
+def test_amplification_is_bounded(harness, monkeypatch):
     monkeypatch.setattr(subscriptions, "COPIES_MAX", 30)
     for name in "abc":
-        site.queue(name)
+        harness.queue(name)
         for target in "abc":
-            subscribe_to_queue(site, name, trust(target))
-    post(site, "a", "m")
-    site.wait(10)
-    assert 1 + 3 < site.transact(lambda t: t.state.message_count) <= 1 + 3 + 9 + 27
+            subscribe_to_queue(harness, name, trust(target))
+    post(harness, "a", "m")
+    harness.wait(10)
+    assert 1 + 3 < harness.transact(lambda t: t.state.message_count) <= 1 + 3 + 9 + 27
 
 
-def test_a_loop_through_http_ends(site, topic):
-    site.subscribe(topic, URL)
-    site.sns.publish(TopicArn=topic, Message="m")
-    site.wait()
-    route = site.posted[0].headers[subscriptions.ROUTE_HEADER]
+def test_a_loop_through_http_ends(harness, topic):
+    harness.subscribe(topic, URL)
+    harness.sns.publish(TopicArn=topic, Message="m")
+    harness.wait()
+    route = harness.posted[0].headers[subscriptions.ROUTE_HEADER]
     form = f"Action=Publish&TopicArn={topic}&Message=again".encode()
-    response = site.request("http://c/sns", form, x_auth_token="token0", x_ringstack_route=route)
-    site.wait(100)
-    assert (response.status, len(site.posted)) == (200, 1)
+    response = harness.request("http://c/sns", form, x_auth_token="token0", x_ringstack_route=route)
+    harness.wait(100)
+    assert (response.status, len(harness.posted)) == (200, 1)

@@ -9,10 +9,10 @@ import pytest
 from botocore.exceptions import ClientError
 
 from queued.engine.messages import REMOVALS_MAX
-from tests.support import queue_engine, sns_site
+from tests.support import queue_engine, sns_harness
 from tests.unit.queued.sqs_requests import bodies, in_both_protocols, redrive_policy
 
-site = sns_site.site
+harness = sns_harness.harness
 
 
 async def fifo_queue(sqs, *texts, **attributes):
@@ -32,20 +32,20 @@ def release(sqs, url, message):
 
 
 @in_both_protocols
-async def test_a_purge_forgets_the_deduplication_ids_of_its_queue(site, sqs):
+async def test_a_purge_forgets_the_deduplication_ids_of_its_queue(harness, sqs):
     url = await fifo_queue(sqs, "a")
     other = await sqs.create("other.fifo", ContentBasedDeduplication="true")
     await send(sqs, other, "a")
     await sqs("PurgeQueue", QueueUrl=url)
-    site.start()
-    sqs = site.client()
+    harness.start()
+    sqs = harness.client()
     for queue in (url, other):
         await send(sqs, queue, "a", "a")
         assert bodies(await sqs.receive(queue)) == ["a"]
 
 
 @in_both_protocols
-async def test_a_released_message_is_delivered_again_only_if_it_is_first_in_its_group(site, sqs):
+async def test_a_released_message_is_delivered_again_only_if_it_is_first_in_its_group(harness, sqs):
     url = await fifo_queue(sqs, "a", "b", "c", "d")
     first, second, third = await sqs.receive(url, MaxNumberOfMessages=3)
     await release(sqs, url, third)
@@ -60,7 +60,7 @@ async def test_a_released_message_is_delivered_again_only_if_it_is_first_in_its_
 
 
 @in_both_protocols
-async def test_only_the_delay_of_a_fifo_queue_is_retroactive(site, sqs):
+async def test_only_the_delay_of_a_fifo_queue_is_retroactive(harness, sqs):
     fifo = await fifo_queue(sqs, "a", DelaySeconds="900")
     standard = await sqs.create("q", DelaySeconds="900")
     await send(sqs, standard, "a")
@@ -70,7 +70,7 @@ async def test_only_the_delay_of_a_fifo_queue_is_retroactive(site, sqs):
         return int((await sqs.attributes(url))["ApproximateNumberOfMessages"])
 
     assert await visible_after_setting(standard, 0) == 0
-    project = site.service.project("own")
+    project = harness.service.project("own")
     await asyncio.gather(
         *(queue_engine.send(project, "q.fifo", "b", group="g") for _ in range(REMOVALS_MAX))
     )
@@ -81,7 +81,7 @@ async def test_only_the_delay_of_a_fifo_queue_is_retroactive(site, sqs):
 
 
 @in_both_protocols
-async def test_a_fifo_dead_letter_has_its_message_id_as_deduplication_id(site, sqs):
+async def test_a_fifo_dead_letter_has_its_message_id_as_deduplication_id(harness, sqs):
     dead = await sqs.create("dead.fifo")
     url = await fifo_queue(sqs, "a", RedrivePolicy=redrive_policy("dead.fifo"))
     (message,) = await sqs.receive(url, VisibilityTimeout=0)
@@ -91,7 +91,7 @@ async def test_a_fifo_dead_letter_has_its_message_id_as_deduplication_id(site, s
 
 
 @in_both_protocols
-async def test_the_trace_header_is_the_default_of_the_system_attribute(site, sqs):
+async def test_the_trace_header_is_the_default_of_the_system_attribute(harness, sqs):
     url = await sqs.create("q")
     sqs.headers["X-Amzn-Trace-Id"] = "Root=header"
     system = {"AWSTraceHeader": {"DataType": "String", "StringValue": "Root=attribute"}}
@@ -103,7 +103,7 @@ async def test_the_trace_header_is_the_default_of_the_system_attribute(site, sqs
 
 
 @in_both_protocols
-async def test_an_attribute_name_may_have_letters_outside_ascii(site, sqs):
+async def test_an_attribute_name_may_have_letters_outside_ascii(harness, sqs):
     url, value = await sqs.create("q"), {"DataType": "String", "StringValue": "x"}
     message = {"QueueUrl": url, "MessageBody": "a"}
     await sqs("SendMessage", **message, MessageAttributes={"h\u00f6he": value})
@@ -114,28 +114,28 @@ async def test_an_attribute_name_may_have_letters_outside_ascii(site, sqs):
         assert code == "InvalidParameterValue"
 
 
-def test_creating_a_topic_again_accepts_some_of_its_tags(site):
+def test_creating_a_topic_again_accepts_some_of_its_tags(harness):
     tags = [{"Key": "a", "Value": "1"}, {"Key": "b", "Value": "2"}]
-    arn = site.sns.create_topic(Name="t", Tags=tags)["TopicArn"]
-    assert site.sns.create_topic(Name="t", Tags=tags[1:])["TopicArn"] == arn
-    assert site.sns.list_tags_for_resource(ResourceArn=arn)["Tags"] == tags
+    arn = harness.sns.create_topic(Name="t", Tags=tags)["TopicArn"]
+    assert harness.sns.create_topic(Name="t", Tags=tags[1:])["TopicArn"] == arn
+    assert harness.sns.list_tags_for_resource(ResourceArn=arn)["Tags"] == tags
     with pytest.raises(ClientError, match="different tags"):
-        site.sns.create_topic(Name="t", Tags=[{"Key": "a", "Value": "2"}])
+        harness.sns.create_topic(Name="t", Tags=[{"Key": "a", "Value": "2"}])
 
 
-def test_attributes_are_filtered_but_not_delivered_with_a_message_structure(site):
-    arn = site.sns.create_topic(Name="t")["TopicArn"]
+def test_attributes_are_filtered_but_not_delivered_with_a_message_structure(harness):
+    arn = harness.sns.create_topic(Name="t")["TopicArn"]
     policy = {"order.price": [{"anything-but": [100, 500]}]}
-    site.subscribe(arn, site.queue("q"), FilterPolicy=policy, RawMessageDelivery="true")
+    harness.subscribe(arn, harness.queue("q"), FilterPolicy=policy, RawMessageDelivery="true")
 
     def publish(prices, **message):
         attributes = {"order.price": {"DataType": "Number.Array", "StringValue": prices}}
-        site.sns.publish(TopicArn=arn, MessageAttributes=attributes, **message)
+        harness.sns.publish(TopicArn=arn, MessageAttributes=attributes, **message)
 
     publish("[100]", Message="rejected")
     publish("[100, 50]", Message="text")
     publish("[50]", Message=json.dumps({"default": "structured"}), MessageStructure="json")
-    delivered = [(payload.body, list(payload.attributes)) for payload in site.drain("q")]
+    delivered = [(payload.body, list(payload.attributes)) for payload in harness.drain("q")]
     assert delivered == [("text", ["order.price"]), ("structured", [])]
     with pytest.raises(ClientError, match="not an array of numbers"):
         publish('["a"]', Message="invalid")

@@ -10,13 +10,13 @@ from core.errors import Unavailable
 from core.jump_safe_clock import JUMP_CONFIRM_S
 from queued.engine import subscriptions
 from queued.engine.records import Subscription
-from tests.support import sns_site
+from tests.support import sns_harness
 from tests.support.queue_engine import bodies, create_queue, receive, send
 from tests.unit.queued.simulation import compact, simulated
 from tests.unit.queued.subscriptions import URL, post, subscribe_to_queue
 from volume.shared_log import entry_name
 
-site = sns_site.site
+harness = sns_harness.harness
 MONTH_US = 30 * 86_400 * 10**6
 
 
@@ -28,30 +28,30 @@ async def rewrite(ring, number: int, body: bytes | None = None) -> bytes:
 
 
 @pytest.mark.parametrize("work", ["none", "delivery", "subscription"])
-def test_a_start_with_a_clock_in_the_future_loses_nothing(site, work):
-    site.queue("q", visibility_s=60)
+def test_a_start_with_a_clock_in_the_future_loses_nothing(harness, work):
+    harness.queue("q", visibility_s=60)
     if work == "delivery":
-        subscribe_to_queue(site, "q", URL)
-        site.statuses[URL] = None
+        subscribe_to_queue(harness, "q", URL)
+        harness.statuses[URL] = None
     if work == "subscription":
-        expires_ms = site.ring.env.wall_us() // 1000 + 86_400_000
+        expires_ms = harness.ring.env.wall_us() // 1000 + 86_400_000
         record = Subscription("queue:q", "", "http", URL, expires_ms=expires_ms)
-        site.transact(lambda t: subscriptions.create(t, record))
-    post(site, "q", 1)
-    site.wait()
-    site.ring.env.skew_us = MONTH_US
-    site.restart()
-    site.run(site.service.maintain())
-    site.wait(60)
-    site.ring.env.skew_us = 0
-    site.statuses[URL] = 200
-    site.run(site.service.maintain())
-    site.wait(JUMP_CONFIRM_S)
-    site.run(site.service.maintain())
-    project = site.service.project("p")
-    assert [len(site.run(receive(project, "q"))) for _ in range(2)] == [1, 0]
+        harness.transact(lambda t: subscriptions.create(t, record))
+    post(harness, "q", 1)
+    harness.wait()
+    harness.ring.env.skew_us = MONTH_US
+    harness.restart()
+    harness.run(harness.service.maintain())
+    harness.wait(60)
+    harness.ring.env.skew_us = 0
+    harness.statuses[URL] = 200
+    harness.run(harness.service.maintain())
+    harness.wait(JUMP_CONFIRM_S)
+    harness.run(harness.service.maintain())
+    project = harness.service.project("p")
+    assert [len(harness.run(receive(project, "q"))) for _ in range(2)] == [1, 0]
     assert len(project.log.state.subscriptions) == (work != "none")
-    assert len(site.posted) == (2 if work == "delivery" else 0)
+    assert len(harness.posted) == (2 if work == "delivery" else 0)
 
 
 @simulated
@@ -78,20 +78,20 @@ async def test_a_message_sent_after_a_suspension_gets_its_whole_lifetime(ring, p
     assert await bodies(project, await receive(project, "q")) == ["retained"]
 
 
-def test_a_payload_that_is_unreadable_for_a_while_is_still_delivered(site):
-    site.queue("q")
-    subscribe_to_queue(site, "q", URL)
-    site.statuses[URL] = 500
-    post(site, "q", 1)
-    site.wait()
-    intact = site.run(rewrite(site.ring, 3))
-    site.service.backend.cache.discard("p", 3)
-    site.wait(100)
-    site.run(rewrite(site.ring, 3, intact))
-    site.statuses[URL] = 200
-    site.posted.clear()
-    site.wait(100)
-    assert len(site.posted) == 1
+def test_a_payload_that_is_unreadable_for_a_while_is_still_delivered(harness):
+    harness.queue("q")
+    subscribe_to_queue(harness, "q", URL)
+    harness.statuses[URL] = 500
+    post(harness, "q", 1)
+    harness.wait()
+    intact = harness.run(rewrite(harness.ring, 3))
+    harness.service.backend.cache.discard("p", 3)
+    harness.wait(100)
+    harness.run(rewrite(harness.ring, 3, intact))
+    harness.statuses[URL] = 200
+    harness.posted.clear()
+    harness.wait(100)
+    assert len(harness.posted) == 1
 
 
 @simulated

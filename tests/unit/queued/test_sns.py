@@ -12,12 +12,12 @@ from cryptography.exceptions import InvalidSignature
 
 from queued.sns import call, fan_out
 from queued.sns.api import OPERATIONS
-from tests.support import sns_site
-from tests.support.sns_site import ACCOUNTS
+from tests.support import sns_harness
+from tests.support.sns_harness import ACCOUNTS
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "conformance-sns.md"
 URL = "http://example.com/hook"
-site = sns_site.site
+harness = sns_harness.harness
 
 
 def code_of(operation, **parameters) -> str:
@@ -26,28 +26,28 @@ def code_of(operation, **parameters) -> str:
     return raised.value.response["Error"]["Code"]
 
 
-def create(site, name="t", **attributes) -> str:
-    return site.sns.create_topic(Name=name, Attributes=attributes)["TopicArn"]
+def create(harness, name="t", **attributes) -> str:
+    return harness.sns.create_topic(Name=name, Attributes=attributes)["TopicArn"]
 
 
 def text(value: str, data_type: str = "String") -> dict[str, str]:
     return {"DataType": data_type, "StringValue": value}
 
 
-def test_every_operation_of_the_model_is_built_or_refused_by_name(site):
-    names, page = site.sns.meta.service_model.operation_names, PAGE.read_text()
+def test_every_operation_of_the_model_is_built_or_refused_by_name(harness):
+    names, page = harness.sns.meta.service_model.operation_names, PAGE.read_text()
     assert set(names) >= OPERATIONS
     for name in names:
         assert f"`{name}`" in page
         if name not in OPERATIONS:
             with pytest.raises(ClientError, match=f"UnsupportedOperation.*: {name} is not"):
-                getattr(site.sns, xform_name(name))()
+                getattr(harness.sns, xform_name(name))()
 
 
-def test_topics_with_attributes_and_tags(site):
-    sns, tags = site.sns, [{"Key": "a", "Value": ""}]
+def test_topics_with_attributes_and_tags(harness):
+    sns, tags = harness.sns, [{"Key": "a", "Value": ""}]
     arn = sns.create_topic(Name="t", Attributes={"DisplayName": "T"}, Tags=tags)["TopicArn"]
-    assert arn == f"arn:aws:sns:here:{ACCOUNTS['p']}:t" == create(site)
+    assert arn == f"arn:aws:sns:here:{ACCOUNTS['p']}:t" == create(harness)
     attributes = sns.get_topic_attributes(TopicArn=arn)["Attributes"]
     assert (attributes["DisplayName"], attributes["SubscriptionsConfirmed"]) == ("T", "0")
     effective = json.loads(attributes["EffectiveDeliveryPolicy"])["http"]
@@ -75,22 +75,22 @@ def test_topics_with_attributes_and_tags(site):
     sns.tag_resource(ResourceArn=arn, Tags=[{"Key": "b", "Value": "c"}])
     sns.untag_resource(ResourceArn=arn, TagKeys=["a"])
     assert sns.list_tags_for_resource(ResourceArn=arn)["Tags"] == [{"Key": "b", "Value": "c"}]
-    site.subscribe(arn, site.queue("q"))
+    harness.subscribe(arn, harness.queue("q"))
     for _ in range(2):
         sns.delete_topic(TopicArn=arn)
     assert code_of(sns.get_topic_attributes, TopicArn=arn) == "NotFound"
     assert code_of(sns.list_tags_for_resource, ResourceArn=arn) == "ResourceNotFound"
-    assert site.transact(lambda t: list(t.state.indexes)) == ["q"]
+    assert harness.transact(lambda t: list(t.state.indexes)) == ["q"]
 
 
-def test_paging_and_quotas(site, monkeypatch):
+def test_paging_and_quotas(harness, monkeypatch):
     monkeypatch.setattr(call, "PAGE_SIZE", 2)
-    site.restart(topics=3, subscriptions=3)
-    arns = [create(site, name) for name in "abc"]
-    subscribed = {site.subscribe(arns[0], site.queue(name)) for name in "abc"}
+    harness.restart(topics=3, subscriptions=3)
+    arns = [create(harness, name) for name in "abc"]
+    subscribed = {harness.subscribe(arns[0], harness.queue(name)) for name in "abc"}
 
     def listed(operation, **parameters):
-        pages = site.sns.get_paginator(operation).paginate(**parameters)
+        pages = harness.sns.get_paginator(operation).paginate(**parameters)
         return next(iter(pages.build_full_result().values()))
 
     assert [topic["TopicArn"] for topic in listed("list_topics")] == arns
@@ -99,54 +99,54 @@ def test_paging_and_quotas(site, monkeypatch):
         listed("list_subscriptions_by_topic", TopicArn=arns[0]),
     ):
         assert sorted(row["SubscriptionArn"] for row in rows) == sorted(subscribed)
-    assert code_of(site.sns.list_topics, NextToken="!") == "InvalidParameter"
-    assert code_of(site.sns.create_topic, Name="d") == "TopicLimitExceeded"
-    assert code_of(site.subscribe, topic=arns[1], endpoint=URL) == "SubscriptionLimitExceeded"
+    assert code_of(harness.sns.list_topics, NextToken="!") == "InvalidParameter"
+    assert code_of(harness.sns.create_topic, Name="d") == "TopicLimitExceeded"
+    assert code_of(harness.subscribe, topic=arns[1], endpoint=URL) == "SubscriptionLimitExceeded"
 
 
 @pytest.mark.parametrize("version", ["1", "2"])
-def test_fan_out_with_signed_envelopes_raw_delivery_and_filters(site, version):
-    arn = create(site, SignatureVersion=version)
-    site.subscribe(arn, site.queue("signed"))
-    site.subscribe(arn, site.queue("raw"), RawMessageDelivery="true")
-    site.subscribe(arn, site.queue("cheap"), FilterPolicy={"price": [{"numeric": ["<", 5]}]})
+def test_fan_out_with_signed_envelopes_raw_delivery_and_filters(harness, version):
+    arn = create(harness, SignatureVersion=version)
+    harness.subscribe(arn, harness.queue("signed"))
+    harness.subscribe(arn, harness.queue("raw"), RawMessageDelivery="true")
+    harness.subscribe(arn, harness.queue("cheap"), FilterPolicy={"price": [{"numeric": ["<", 5]}]})
     body_filter = {"FilterPolicy": {"a": {"b": ["é"]}}, "FilterPolicyScope": "MessageBody"}
-    filtered = site.subscribe(arn, site.queue("body"), **body_filter)
+    filtered = harness.subscribe(arn, harness.queue("body"), **body_filter)
     attributes = {"price": text("7", "Number"), "b": {"DataType": "Binary", "BinaryValue": b"\0"}}
     message = '{"a": {"b": "é"}}'
-    sent = site.sns.publish(
+    sent = harness.sns.publish(
         TopicArn=arn, Message=message, Subject="s", MessageAttributes=attributes
     )
-    (envelope,) = map(json.loads, site.bodies("signed"))
+    (envelope,) = map(json.loads, harness.bodies("signed"))
     assert (envelope["MessageId"], envelope["Message"]) == (sent["MessageId"], message)
     assert envelope["MessageAttributes"]["b"] == {"Type": "Binary", "Value": "AA=="}
     assert envelope["SignatureVersion"] == version
-    site.verify(envelope)
+    harness.verify(envelope)
     with pytest.raises(InvalidSignature):
-        site.verify(envelope | {"Subject": "forged"})
-    (raw,) = site.drain("raw")
+        harness.verify(envelope | {"Subject": "forged"})
+    (raw,) = harness.drain("raw")
     assert (raw.body, raw.attributes["price"].value) == (message, b"7")
-    assert (len(site.drain("cheap")), len(site.drain("body"))) == (0, 1)
-    assert site.request(envelope["UnsubscribeURL"]).status == 403
+    assert (len(harness.drain("cheap")), len(harness.drain("body"))) == (0, 1)
+    assert harness.request(envelope["UnsubscribeURL"]).status == 403
 
-    site.sns.set_subscription_attributes(
+    harness.sns.set_subscription_attributes(
         SubscriptionArn=filtered, AttributeName="FilterPolicy", AttributeValue="{}"
     )
-    site.sns.publish(TopicArn=arn, Message="x", MessageAttributes={"price": text("4", "Number")})
-    assert (len(site.drain("cheap")), len(site.drain("body"))) == (1, 1)
+    harness.sns.publish(TopicArn=arn, Message="x", MessageAttributes={"price": text("4", "Number")})
+    assert (len(harness.drain("cheap")), len(harness.drain("body"))) == (1, 1)
 
 
-def test_message_structure_batches_and_invalid_messages(site):
-    arn, sns = create(site), site.sns
-    site.subscribe(arn, site.queue("q"), RawMessageDelivery="true")
-    site.subscribe(arn, URL, RawMessageDelivery="true")
+def test_message_structure_batches_and_invalid_messages(harness):
+    arn, sns = create(harness), harness.sns
+    harness.subscribe(arn, harness.queue("q"), RawMessageDelivery="true")
+    harness.subscribe(arn, URL, RawMessageDelivery="true")
     structured = {"Message": '{"default": "d", "sqs": "s", "http": 1}', "MessageStructure": "json"}
     entries = [{"Id": "a", **structured}, {"Id": "b", "Message": "m"}]
     result = sns.publish_batch(TopicArn=arn, PublishBatchRequestEntries=entries)
     assert ([entry["Id"] for entry in result["Successful"]], result["Failed"]) == (["a", "b"], [])
-    site.wait()
-    assert site.bodies("q") == ["s", "m"]
-    assert [request.body for request in site.posted] == [b"d", b"m"]
+    harness.wait()
+    assert harness.bodies("q") == ["s", "m"]
+    assert [request.body for request in harness.posted] == [b"d", b"m"]
     for parameters in (
         {"Message": ""},
         {"Message": "x" * 262_145},
@@ -169,100 +169,104 @@ def test_message_structure_batches_and_invalid_messages(site):
         assert code_of(sns.publish_batch, TopicArn=arn, PublishBatchRequestEntries=batch) == code
 
 
-def test_a_publish_names_one_destination(site):
-    both = {"TopicArn": create(site), "TargetArn": create(site, "other")}
-    assert code_of(site.sns.publish, Message="m", **both) == "InvalidParameter"
+def test_a_publish_names_one_destination(harness):
+    both = {"TopicArn": create(harness), "TargetArn": create(harness, "other")}
+    assert code_of(harness.sns.publish, Message="m", **both) == "InvalidParameter"
 
 
-def test_a_publish_over_quota_reaches_no_subscriber(site):
-    site.restart(messages=1)
-    arn = create(site)
+def test_a_publish_over_quota_reaches_no_subscriber(harness):
+    harness.restart(messages=1)
+    arn = create(harness)
     for name in "ab":
-        site.subscribe(arn, site.queue(name))
-    assert code_of(site.sns.publish, TopicArn=arn, Message="m") == "OverQuota"
-    assert site.transact(lambda t: t.state.message_count) == 0
+        harness.subscribe(arn, harness.queue(name))
+    assert code_of(harness.sns.publish, TopicArn=arn, Message="m") == "OverQuota"
+    assert harness.transact(lambda t: t.state.message_count) == 0
 
 
 @pytest.mark.parametrize("direct_chars_max", [10**6, 0])
-def test_fifo_topics_deduplicate_and_keep_order(site, monkeypatch, direct_chars_max):
+def test_fifo_topics_deduplicate_and_keep_order(harness, monkeypatch, direct_chars_max):
     monkeypatch.setattr(fan_out, "DIRECT_CHARS_MAX", direct_chars_max)
-    arn = create(site, "t.fifo", FifoTopic="true", ContentBasedDeduplication="true")
-    site.subscribe(arn, site.queue("q.fifo"))
+    arn = create(harness, "t.fifo", FifoTopic="true", ContentBasedDeduplication="true")
+    harness.subscribe(arn, harness.queue("q.fifo"))
     entries = [{"Id": str(n), "Message": m, "MessageGroupId": "g"} for n, m in enumerate("abac")]
-    sent = site.sns.publish_batch(TopicArn=arn, PublishBatchRequestEntries=entries)["Successful"]
-    site.sns.publish(TopicArn=arn, Message="d", MessageGroupId="g")
+    sent = harness.sns.publish_batch(TopicArn=arn, PublishBatchRequestEntries=entries)["Successful"]
+    harness.sns.publish(TopicArn=arn, Message="d", MessageGroupId="g")
     assert sent[0] | {"Id": "2"} == sent[2]
-    site.wait()
-    envelopes = [json.loads(body) for body in site.bodies("q.fifo")]
+    harness.wait()
+    envelopes = [json.loads(body) for body in harness.bodies("q.fifo")]
     assert [envelope["Message"] for envelope in envelopes] == list("abcd")
     assert envelopes[1]["SequenceNumber"] == sent[1]["SequenceNumber"] > sent[0]["SequenceNumber"]
-    assert code_of(site.sns.publish, TopicArn=arn, Message="m") == "InvalidParameter"
-    assert code_of(site.subscribe, topic=arn, endpoint=URL) == "InvalidParameter"
+    assert code_of(harness.sns.publish, TopicArn=arn, Message="m") == "InvalidParameter"
+    assert code_of(harness.subscribe, topic=arn, endpoint=URL) == "InvalidParameter"
 
 
-def test_confirmation_cancellation_and_expiry(site):
-    arn, sns = create(site), site.sns
+def test_confirmation_cancellation_and_expiry(harness):
+    arn, sns = create(harness), harness.sns
     request = {"TopicArn": arn, "Protocol": "http", "Endpoint": URL}
     assert sns.subscribe(**request)["SubscriptionArn"] == "pending confirmation"
     sns.publish(TopicArn=arn, Message="too early")
-    site.wait()
-    (confirmation,) = site.posted
+    harness.wait()
+    (confirmation,) = harness.posted
     assert confirmation.headers["x-amz-sns-message-type"] == "SubscriptionConfirmation"
-    site.verify(confirmation.json)
+    harness.verify(confirmation.json)
     url = confirmation.json["SubscribeURL"]
-    assert [site.request(target).status for target in (url[:-2], url + "é", url)] == [400, 400, 200]
+    assert [harness.request(target).status for target in (url[:-2], url + "é", url)] == [
+        400,
+        400,
+        200,
+    ]
     sns.publish(TopicArn=arn, Message="m")
-    site.wait()
-    assert site.request(site.posted[-1].json["UnsubscribeURL"]).status == 200
-    site.wait()
+    harness.wait()
+    assert harness.request(harness.posted[-1].json["UnsubscribeURL"]).status == 200
+    harness.wait()
     assert sns.list_subscriptions()["Subscriptions"][0]["SubscriptionArn"] == "Deleted"
-    farewell = site.posted[-1].json
+    farewell = harness.posted[-1].json
     assert farewell["Type"] == "UnsubscribeConfirmation"
     restored = sns.confirm_subscription(
         TopicArn=arn, Token=farewell["Token"], AuthenticateOnUnsubscribe="true"
     )["SubscriptionArn"]
-    assert site.request(site.posted[-2].json["UnsubscribeURL"]).status == 403
+    assert harness.request(harness.posted[-2].json["UnsubscribeURL"]).status == 403
     assert sns.subscribe(**request)["SubscriptionArn"] == restored
     sns.unsubscribe(SubscriptionArn=restored)
     assert code_of(sns.get_subscription_attributes, SubscriptionArn=restored) == "NotFound"
 
     sns.subscribe(**request)
-    site.wait(48 * 3600)
-    assert site.request(site.posted[-1].json["SubscribeURL"]).status == 400
-    site.run(site.service.maintain())
-    assert site.transact(lambda t: len(t.state.queues)) == 0
+    harness.wait(48 * 3600)
+    assert harness.request(harness.posted[-1].json["SubscribeURL"]).status == 400
+    harness.run(harness.service.maintain())
+    assert harness.transact(lambda t: len(t.state.queues)) == 0
 
 
-def test_permissions(site):
-    arn, queue = create(site), site.queue("q")
-    subscription = site.subscribe(arn, queue)
-    stranger, reader = site.client("other"), site.client(role="reader")
+def test_permissions(harness):
+    arn, queue = create(harness), harness.queue("q")
+    subscription = harness.subscribe(arn, queue)
+    stranger, reader = harness.client("other"), harness.client(role="reader")
     assert reader.get_subscription_attributes(SubscriptionArn=subscription)
     for client in (stranger, reader):
         assert code_of(client.publish, TopicArn=arn, Message="m") == "AuthorizationError"
         assert code_of(client.delete_topic, TopicArn=arn + "x") == "AuthorizationError"
         assert code_of(client.unsubscribe, SubscriptionArn=subscription) == "AuthorizationError"
-    assert site.request(f"http://c/sns/?Action=DeleteTopic&TopicArn={arn}").status == 403
+    assert harness.request(f"http://c/sns/?Action=DeleteTopic&TopicArn={arn}").status == 403
 
     grant = {"AWSAccountId": [ACCOUNTS["other"]], "ActionName": ["Publish", "Subscribe"]}
-    site.sns.add_permission(TopicArn=arn, Label="l", **grant)
+    harness.sns.add_permission(TopicArn=arn, Label="l", **grant)
     stranger.publish(TopicArn=arn, Message="m")
-    assert len(site.drain("q")) == 1
+    assert len(harness.drain("q")) == 1
     # A subscription must not give access to a queue that the caller cannot send to.
     statement = {"Effect": "Allow", "Action": "sns:*", "Resource": "*"}
-    only_sns = site.client(policy={"Version": "2012-10-17", "Statement": [statement]})
-    private = site.queue("private")
+    only_sns = harness.client(policy={"Version": "2012-10-17", "Statement": [statement]})
+    private = harness.queue("private")
     for client in (stranger, only_sns):
-        code = code_of(site.subscribe, topic=arn, endpoint=private, client=client)
+        code = code_of(harness.subscribe, topic=arn, endpoint=private, client=client)
         assert code == "AuthorizationError"
     redrive = {"RedrivePolicy": {"deadLetterTargetArn": private}, "client": only_sns}
-    assert code_of(site.subscribe, topic=arn, endpoint=URL, **redrive) == "AuthorizationError"
-    site.sns.remove_permission(TopicArn=arn, Label="l")
+    assert code_of(harness.subscribe, topic=arn, endpoint=URL, **redrive) == "AuthorizationError"
+    harness.sns.remove_permission(TopicArn=arn, Label="l")
     assert code_of(stranger.publish, TopicArn=arn, Message="m") == "AuthorizationError"
 
 
-def test_delivery_to_another_project_needs_its_policy_and_confirmation(site):
-    arn = create(site)
+def test_delivery_to_another_project_needs_its_policy_and_confirmation(harness):
+    arn = create(harness)
     statement = {
         "Effect": "Allow",
         "Principal": {"Service": "sns.amazonaws.com"},
@@ -271,14 +275,16 @@ def test_delivery_to_another_project_needs_its_policy_and_confirmation(site):
         "Condition": {"ArnEquals": {"aws:SourceArn": arn}},
     }
     policy = {"Policy": json.dumps({"Version": "2012-10-17", "Statement": [statement]})}
-    site.subscribe(arn, site.queue("open", "other", attributes=policy), RawMessageDelivery="true")
-    site.subscribe(arn, site.queue("closed", "other"))
-    site.wait()
-    (confirmation,) = map(json.loads, site.bodies("open", "other"))
-    site.client("other").confirm_subscription(TopicArn=arn, Token=confirmation["Token"])
-    site.sns.publish(TopicArn=arn, Message="m", MessageAttributes={"a": text("b")})
-    site.wait()
-    (payload,) = site.drain("open", "other")
+    harness.subscribe(
+        arn, harness.queue("open", "other", attributes=policy), RawMessageDelivery="true"
+    )
+    harness.subscribe(arn, harness.queue("closed", "other"))
+    harness.wait()
+    (confirmation,) = map(json.loads, harness.bodies("open", "other"))
+    harness.client("other").confirm_subscription(TopicArn=arn, Token=confirmation["Token"])
+    harness.sns.publish(TopicArn=arn, Message="m", MessageAttributes={"a": text("b")})
+    harness.wait()
+    (payload,) = harness.drain("open", "other")
     assert (payload.body, payload.attributes["a"].value) == ("m", b"b")
-    assert site.drain("closed", "other") == []
-    assert site.transact(lambda t: t.state.message_count) == 0
+    assert harness.drain("closed", "other") == []
+    assert harness.transact(lambda t: t.state.message_count) == 0

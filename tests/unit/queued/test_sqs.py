@@ -24,7 +24,7 @@ from tests.support.sqs_harness import (
     HOST,
     SECRET,
     SqsClient,
-    SqsSite,
+    SqsHarness,
     received,
     service_model,
 )
@@ -60,7 +60,7 @@ def test_attribute_digest_follows_the_documented_encoding():
 
 
 @in_both_protocols
-async def test_queues_are_created_listed_tagged_and_deleted(site, sqs):
+async def test_queues_are_created_listed_tagged_and_deleted(harness, sqs):
     url = (await sqs("CreateQueue", QueueName="a", tags={"team": "x"}))["QueueUrl"]
     assert url == f"http://{HOST}/{OWNER}/a" == await sqs.create("a", VisibilityTimeout="30")
     differing = {"QueueName": "a", "Attributes": {"DelaySeconds": "1"}}
@@ -85,7 +85,7 @@ async def test_queues_are_created_listed_tagged_and_deleted(site, sqs):
 
 
 @in_both_protocols
-async def test_attributes_are_validated(site, sqs):
+async def test_attributes_are_validated(harness, sqs):
     defaults = {"KmsMasterKeyId": "", "KmsDataKeyReusePeriodSeconds": "300", "Policy": ""}
     url = await sqs.create("q", **defaults, RedrivePolicy="", SqsManagedSseEnabled="true")
     await sqs.create("dead.fifo")
@@ -115,7 +115,7 @@ async def test_attributes_are_validated(site, sqs):
 
 
 @in_both_protocols
-async def test_message_life_cycle(site, sqs):
+async def test_message_life_cycle(harness, sqs):
     url, body = await sqs.create("q"), " <a>&\r\n\u00e9\U0001f600+%20 "
     attributes = {
         "app.text": {"DataType": "String", "StringValue": "a\rb"},
@@ -154,7 +154,7 @@ async def test_message_life_cycle(site, sqs):
 
 
 @in_both_protocols
-async def test_receive_waits_as_long_as_the_queue_specifies(site, sqs):
+async def test_receive_waits_as_long_as_the_queue_specifies(harness, sqs):
     url = await sqs.create("q", ReceiveMessageWaitTimeSeconds="20")
     waiting = asyncio.create_task(sqs.receive(url))
     await asyncio.sleep(15)
@@ -164,7 +164,7 @@ async def test_receive_waits_as_long_as_the_queue_specifies(site, sqs):
 
 
 @in_both_protocols
-async def test_invalid_messages_are_rejected(site, sqs):
+async def test_invalid_messages_are_rejected(harness, sqs):
     url = await sqs.create("q", MaximumMessageSize="1024")
 
     def attribute(name, data_type, value):
@@ -194,8 +194,8 @@ async def test_invalid_messages_are_rejected(site, sqs):
 
 
 @in_both_protocols
-async def test_batch_entries_fail_alone(site, sqs):
-    site.start(messages=2)
+async def test_batch_entries_fail_alone(harness, sqs):
+    harness.start(messages=2)
     url = await sqs.create("q")
     for ids, code in [
         ([], "EmptyBatchRequest"),
@@ -226,7 +226,7 @@ async def test_batch_entries_fail_alone(site, sqs):
 
 
 @in_both_protocols
-async def test_errors_that_depend_on_the_queue_type(site, sqs):
+async def test_errors_that_depend_on_the_queue_type(harness, sqs):
     url, fifo = await sqs.create("q"), await sqs.create("q.fifo", VisibilityTimeout="0")
     for queue, value, code in [(url, "true", "Name"), (fifo, "false", "Value")]:
         change = {"QueueUrl": queue, "Attributes": {"FifoQueue": value}}
@@ -241,7 +241,7 @@ async def test_errors_that_depend_on_the_queue_type(site, sqs):
 
 
 @in_both_protocols
-async def test_fifo_queue_orders_and_deduplicates(site, sqs):
+async def test_fifo_queue_orders_and_deduplicates(harness, sqs):
     url = await sqs.create("q.fifo")
     message = {"QueueUrl": url, "MessageBody": "x"}
     assert await sqs.error("SendMessage", **message) == "MissingParameter"
@@ -279,7 +279,7 @@ async def progress(sqs):
 
 
 @in_both_protocols
-async def test_move_task_keeps_its_rate_and_resumes_after_a_restart(site, sqs):
+async def test_move_task_keeps_its_rate_and_resumes_after_a_restart(harness, sqs):
     url, dead = await fill_dead_letter_queue(sqs)
     assert await sqs("ListDeadLetterSourceQueues", QueueUrl=dead) == {"queueUrls": [url]}
     letters = await sqs.receive(dead, VisibilityTimeout=0)
@@ -288,9 +288,9 @@ async def test_move_task_keeps_its_rate_and_resumes_after_a_restart(site, sqs):
     await sqs("StartMessageMoveTask", SourceArn=ARN + "dead", MaxNumberOfMessagesPerSecond=2)
     assert await sqs.error("StartMessageMoveTask", SourceArn=ARN + "dead") == INVALID
     await asyncio.sleep(1.5)
-    site.service.close()
-    site.start()
-    await site.service.maintain()
+    harness.service.close()
+    harness.start()
+    await harness.service.maintain()
     await asyncio.sleep(0.1)
     assert await progress(sqs) == ("RUNNING", 4)
     await asyncio.sleep(3)
@@ -299,7 +299,7 @@ async def test_move_task_keeps_its_rate_and_resumes_after_a_restart(site, sqs):
 
 
 @in_both_protocols
-async def test_move_task_is_cancelled_or_fails(site, sqs):
+async def test_move_task_is_cancelled_or_fails(harness, sqs):
     await fill_dead_letter_queue(sqs)
     target = await sqs.create("target")
     move = {"SourceArn": ARN + "dead", "DestinationArn": ARN + "target"}
@@ -315,13 +315,13 @@ async def test_move_task_is_cancelled_or_fails(site, sqs):
     assert await progress(sqs) == ("FAILED", 1)
     assert await sqs.error("StartMessageMoveTask", **move) == "ResourceNotFoundException"
     no_send = policy({"Action": "sqs:*", "Resource": ARN + "dead"})
-    limited = site.client(policies=((no_send,),))
+    limited = harness.client(policies=((no_send,),))
     assert await limited.error("StartMessageMoveTask", SourceArn=ARN + "dead") == DENIED
 
 
 @in_both_protocols
-async def test_another_project_needs_a_grant(site, sqs):
-    url, stranger = await sqs.create("q"), site.client("other")
+async def test_another_project_needs_a_grant(harness, sqs):
+    url, stranger = await sqs.create("q"), harness.client("other")
     for address in (url, url + "-missing"):
         assert await stranger.error("SendMessage", QueueUrl=address, MessageBody="x") == DENIED
     assert (
@@ -333,28 +333,28 @@ async def test_another_project_needs_a_grant(site, sqs):
     assert "PolicyPrincipalIds" not in await sqs.attributes(url)
     await stranger("SendMessage", QueueUrl=url, MessageBody="x")
     assert await stranger.error("DeleteQueue", QueueUrl=url) == DENIED
-    assert await site.client("other", policies=((),)).error("PurgeQueue", QueueUrl=url) == DENIED
+    assert await harness.client("other", policies=((),)).error("PurgeQueue", QueueUrl=url) == DENIED
     await sqs("RemovePermission", QueueUrl=url, Label="share")
     assert "Policy" not in await sqs.attributes(url)
     assert await stranger.error("ReceiveMessage", QueueUrl=url) == DENIED
 
 
 @in_both_protocols
-async def test_roles_identity_policies_and_queue_policies_combine(site, sqs):
+async def test_roles_identity_policies_and_queue_policies_combine(harness, sqs):
     deny_bob = {"Effect": "Deny", "Principal": {"AWS": f"arn:aws:iam::{OWNER}:user/bob"}}
     private = await sqs.create("private")
     public = await sqs.create("public", Policy=policy({"Principal": "*"}, deny_bob))
-    scoped, reader = (scope_policy("own", None, may_write=True),), site.client(operator=False)
+    scoped, reader = (scope_policy("own", None, may_write=True),), harness.client(operator=False)
     for client, expected in [
         (reader, [DENIED, DENIED]),
-        (site.client(user="bob"), ["", DENIED]),
-        (site.client("other"), [DENIED, ""]),
-        (site.client("other", admin=True), [DENIED, ""]),
-        (site.client(policies=((),)), [DENIED, ""]),
-        (site.client(policies=(scoped, scoped)), [DENIED, DENIED]),
-        (site.client(policies=((policy({"Resource": "arn:aws:sqs:*:*:priv*"}),),)), ["", ""]),
-        (site.client(policies=((policy({"Resource": "arn:aws:s3:::*"}),),)), [DENIED, ""]),
-        (site.client(policies=((policy({}, {"Effect": "Deny"}),),)), [DENIED, DENIED]),
+        (harness.client(user="bob"), ["", DENIED]),
+        (harness.client("other"), [DENIED, ""]),
+        (harness.client("other", admin=True), [DENIED, ""]),
+        (harness.client(policies=((),)), [DENIED, ""]),
+        (harness.client(policies=(scoped, scoped)), [DENIED, DENIED]),
+        (harness.client(policies=((policy({"Resource": "arn:aws:sqs:*:*:priv*"}),),)), ["", ""]),
+        (harness.client(policies=((policy({"Resource": "arn:aws:s3:::*"}),),)), [DENIED, ""]),
+        (harness.client(policies=((policy({}, {"Effect": "Deny"}),),)), [DENIED, DENIED]),
     ]:
         urls = (private, public)
         assert [
@@ -380,30 +380,30 @@ def test_service_delivers_to_another_project_only_with_a_matching_grant():
 
 
 @in_both_protocols
-async def test_keys_are_verified_and_projects_are_throttled(site, sqs):
+async def test_keys_are_verified_and_projects_are_throttled(harness, sqs):
     identity = Identity("alice", "AUTH_own")
-    site.authenticator.keys["session/token"] = AccessKey(
-        SECRET, identity, site.env.wall_us() + 10**6
+    harness.authenticator.keys["session/token"] = AccessKey(
+        SECRET, identity, harness.env.wall_us() + 10**6
     )
-    session = SqsClient(site, Credentials("session", SECRET, "token"))
+    session = SqsClient(harness, Credentials("session", SECRET, "token"))
     assert await session.error("ListQueues") == ""
     await asyncio.sleep(2)
     assert await session.error("ListQueues") == "ExpiredToken"
     for access, code in (("key0", "SignatureDoesNotMatch"), ("session", "InvalidClientTokenId")):
-        assert await SqsClient(site, Credentials(access, "wrong")).error("ListQueues") == code
-    site.start(requests_per_s=1)
+        assert await SqsClient(harness, Credentials(access, "wrong")).error("ListQueues") == code
+    harness.start(requests_per_s=1)
     assert [await sqs.error("ListQueues") for _ in range(2)] == ["", "RequestThrottled"]
-    assert await site.client("other").error("ListQueues") == ""
+    assert await harness.client("other").error("ListQueues") == ""
 
 
 def test_presigned_urls_tokens_and_malformed_requests():
     async def scenario(world):
-        site = SqsSite(world.env())
-        sqs = site.client()
+        harness = SqsHarness(world.env())
+        sqs = harness.client()
         url = await sqs.create("q")
 
         async def status(request, body=b""):
-            return (await site.api.handle(request, body)).status
+            return (await harness.api.handle(request, body)).status
 
         def with_token(token, action="ListQueues"):
             headers = {"X-Auth-Token": token, "X-Amz-Target": f"AmazonSQS.{action}"}
@@ -411,18 +411,18 @@ def test_presigned_urls_tokens_and_malformed_requests():
 
         send = f"{url}?Action=SendMessage&MessageBody=a%20b"
         signer = SigV4QueryAuth(sqs.credentials, "sqs", "any", expires=60)
-        presigned = site.sign(AWSRequest("GET", send), signer)
+        presigned = harness.sign(AWSRequest("GET", send), signer)
         assert [await status(presigned), await status(presigned, b"DelaySeconds=9")] == [200, 403]
         assert bodies(await sqs.receive(url)) == ["a b"]
         presigned.headers[b"x-amz-target"] = b"AmazonSQS.DeleteQueue"
         assert await status(presigned) == 400
         del presigned.headers[b"x-amz-target"]
         await asyncio.sleep(62)
-        for_s3 = site.sign(AWSRequest("GET", send), SigV4Auth(sqs.credentials, "s3", "any"))
+        for_s3 = harness.sign(AWSRequest("GET", send), SigV4Auth(sqs.credentials, "s3", "any"))
         assert [await status(r) for r in (presigned, for_s3, received("GET", send, {}))] == [
             403
         ] * 3
-        callers = site.authenticator.callers
+        callers = harness.authenticator.callers
         for role in ("member", "reader", "swiftoperator"):
             callers[role] = caller_of(Verified(user_id="u", project_id="own", roles=(role,)))
         callers["rules"] = callers["member"]._replace(access_rules_allow=lambda *_: True)

@@ -29,7 +29,7 @@ def caller(project: str, *roles: str):
     return caller_of(Verified(user_id="u", project_id=project, roles=roles))
 
 
-class Site:
+class ZaqarHarness:
     """The API with one token for each kind of caller."""
 
     def __init__(self, world) -> None:

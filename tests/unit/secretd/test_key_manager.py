@@ -30,19 +30,19 @@ SERVER = self_signed("shop.example.org")
 class Client:
     """A user of the Key Manager API."""
 
-    def __init__(self, site: ConsoleHarness, *login: str) -> None:
-        self.site, self.user = site, ConsoleUser(site, *login)
+    def __init__(self, harness: ConsoleHarness, *login: str) -> None:
+        self.harness, self.user = harness, ConsoleUser(harness, *login)
         [mark] = self.user.get("/console/account").values("//body/@data-mark")
         self.user_id, self.project_id = mark.split(".")
 
     def send(self, method: str, path: str, data: bytes = b"", **headers: str) -> Reply:
         headers = {name.replace("_", "-"): value for name, value in headers.items()}
-        page = PageRequest(self.site.site, Request("GET", "/", "", {}), {})
+        page = PageRequest(self.harness.console_context, Request("GET", "/", "", {}), {})
         target, headers["x-auth-token"] = (
             f"/key-manager/v1/{path.rsplit('/v1/', maxsplit=1)[-1]}",
             self.user.token,
         )
-        reply: Reply = self.site.run(page.send_to_api(method, target, data, headers))
+        reply: Reply = self.harness.run(page.send_to_api(method, target, data, headers))
         return reply
 
     def call(self, method: str, path: str, body: Any = None, status: int = 200) -> Any:
@@ -66,42 +66,42 @@ class Client:
 
     def certificate(self, reference: str) -> TlsCertificate:
         async def load() -> TlsCertificate:
-            async with self.site.database.read() as db:
-                api = self.site.context.require(SecretAPI)
+            async with self.harness.database.read() as db:
+                api = self.harness.context.require(SecretAPI)
                 return await api.load_certificate(db, self.project_id, reference)
 
-        certificate: TlsCertificate = self.site.run(load())
+        certificate: TlsCertificate = self.harness.run(load())
         return certificate
 
     def stored_rows(self) -> list[EntityRow]:
         async def load() -> list[EntityRow]:
-            async with self.site.database.read() as db:
+            async with self.harness.database.read() as db:
                 return await rows.filter_by(db, entity, project_id=self.project_id)
 
-        stored: list[EntityRow] = self.site.run(load())
+        stored: list[EntityRow] = self.harness.run(load())
         return stored
 
 
 @pytest.fixture(scope="module")
 def admin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
-    site = ConsoleHarness(tmp_path_factory.mktemp("secrets"))
-    yield Client(site)
-    site.close()
+    harness = ConsoleHarness(tmp_path_factory.mktemp("secrets"))
+    yield Client(harness)
+    harness.close()
 
 
 @pytest.fixture(scope="module")
 def demo(admin: Client) -> Client:
-    return Client(admin.site, "demo", "demo")
+    return Client(admin.harness, "demo", "demo")
 
 
 def add_user(admin: Client, name: str, project_id: str, role: str) -> Client:
     def call(method: str, path: str, body: Any = None) -> Any:
-        return admin.site.call_api(admin.user, method, f"/identity/v3/{path}", body).body
+        return admin.harness.call_api(admin.user, method, f"/identity/v3/{path}", body).body
 
     user = call("POST", "users", {"user": {"name": name, "password": "a-long-password"}})["user"]
     role_id = call("GET", f"roles?name={role}")["roles"][0]["id"]
     call("PUT", f"projects/{project_id}/users/{user['id']}/roles/{role_id}")
-    return Client(admin.site, name, "a-long-password")
+    return Client(admin.harness, name, "a-long-password")
 
 
 def test_payloads_are_returned_unchanged_and_stored_encrypted(demo: Client) -> None:
@@ -165,9 +165,9 @@ def test_metadata(demo: Client) -> None:
 
 
 def test_expired_secret_is_hidden_and_then_deleted(demo: Client) -> None:
-    expiration = format_seconds(demo.site.env.wall_us() + 60_000_000)
+    expiration = format_seconds(demo.harness.env.wall_us() + 60_000_000)
     secret = demo.store("x", name="brief", expiration=expiration)
-    demo.site.env.advance(61)
+    demo.harness.env.advance(61)
     demo.call("GET", f"{secret}/payload", status=404)
     demo.store("x")
     assert "brief" not in {row["name"] for row in demo.stored_rows()}
@@ -200,7 +200,7 @@ def test_certificates_are_loaded_from_bundles_and_containers(admin: Client, demo
         assert demo.certificate(reference) == expected
         with pytest.raises(NotFound):
             admin.certificate(reference)
-    api = demo.site.context.require(SecretAPI)
+    api = demo.harness.context.require(SecretAPI)
     assert api.unseal("listener", api.seal("listener", expected)) == expected
     assert "PRIVATE" not in repr(expected)
 
@@ -233,12 +233,12 @@ def test_slow_bundle_is_interrupted(demo: Client, monkeypatch: pytest.MonkeyPatc
 
 
 def test_deleted_project_leaves_no_rows(admin: Client) -> None:
-    path, site = "/identity/v3/projects", admin.site
-    project = site.call_api(admin.user, "POST", path, {"project": {"name": "brief"}}).body[
+    path, harness = "/identity/v3/projects", admin.harness
+    project = harness.call_api(admin.user, "POST", path, {"project": {"name": "brief"}}).body[
         "project"
     ]
     member = add_user(admin, "brief", project["id"], "member")
     member.container(certificate="x")
     assert len(member.stored_rows()) == 2
-    site.call_api(admin.user, "DELETE", f"{path}/{project['id']}")
+    harness.call_api(admin.user, "DELETE", f"{path}/{project['id']}")
     assert member.stored_rows() == []

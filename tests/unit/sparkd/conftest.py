@@ -14,24 +14,26 @@ from tests.support.spark_harness import SparkHarness, runs_until_cancelled
 
 
 @pytest.fixture(scope="module")
-def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkHarness]:
-    site = SparkHarness(tmp_path_factory.mktemp("spark"))
-    yield site
-    site.close()
+def shared_harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkHarness]:
+    harness = SparkHarness(tmp_path_factory.mktemp("spark"))
+    yield harness
+    harness.close()
 
 
 @pytest.fixture
-def site(shared_site: SparkHarness) -> Iterator[SparkHarness]:
+def harness(shared_harness: SparkHarness) -> Iterator[SparkHarness]:
     """A harness whose jobs run until they are cancelled. No test may leave resources behind."""
-    site = shared_site
-    site.behaviour = runs_until_cancelled
-    yield site
-    site.behaviour = runs_until_cancelled
-    for run in site.networks.rows(job_run):
+    harness = shared_harness
+    harness.behaviour = runs_until_cancelled
+    yield harness
+    harness.behaviour = runs_until_cancelled
+    for run in harness.networks.rows(job_run):
         if not run["outcome"]:
-            site.emr.cancel_job_run(applicationId=run["application_id"], jobRunId=run["id"])
-    site.wait_until(lambda: all(run["phase"] == "done" for run in site.networks.rows(job_run)))
-    assert site.leftovers() == []
-    site.transact(lambda db: rows.delete(db, job_run, sa.true()))
-    site.transact(lambda db: rows.delete(db, application, sa.true()))
-    site.transact(lambda db: QUOTA.reset(db, PROJECTS["demo"]))
+            harness.emr.cancel_job_run(applicationId=run["application_id"], jobRunId=run["id"])
+    harness.wait_until(
+        lambda: all(run["phase"] == "done" for run in harness.networks.rows(job_run))
+    )
+    assert harness.leftovers() == []
+    harness.transact(lambda db: rows.delete(db, job_run, sa.true()))
+    harness.transact(lambda db: rows.delete(db, application, sa.true()))
+    harness.transact(lambda db: QUOTA.reset(db, PROJECTS["demo"]))

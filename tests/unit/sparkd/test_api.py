@@ -35,12 +35,12 @@ def rejection(action: Callable[..., Any], **parameters: Any) -> str:
     return str(caught.value.response["Error"]["Message"])
 
 
-def state_of(site: SparkHarness, application_id: str) -> str:
-    return str(site.emr.get_application(applicationId=application_id)["application"]["state"])
+def state_of(harness: SparkHarness, application_id: str) -> str:
+    return str(harness.emr.get_application(applicationId=application_id)["application"]["state"])
 
 
-def test_every_operation_is_implemented_or_rejected_as_documented(site: SparkHarness) -> None:
-    model = site.emr.meta.service_model
+def test_every_operation_is_implemented_or_rejected_as_documented(harness: SparkHarness) -> None:
+    model = harness.emr.meta.service_model
     assert set(model.operation_names) == OPERATIONS.keys() - {"GetJobRunOutput"}
     table = [line.split("|") for line in PAGE.read_text().splitlines() if line.count("|") == 4]
     for name in model.operation_names:
@@ -48,59 +48,63 @@ def test_every_operation_is_implemented_or_rejected_as_documented(site: SparkHar
         http, target = model.operation_model(name).http, re.sub(r"\{\w+\}", "x", path)
         assert (method, target) == (http["method"], re.sub(r"\{\w+\}", "x", http["requestUri"]))
         assert any(name in re.findall(r"\w+", cells[2 if handler else 3]) for cells in table), name
-        reply = site.call(method, target, {}, prefix=PREFIX)
+        reply = harness.call(method, target, {}, prefix=PREFIX)
         assert reply.status < 500
         assert (f"operation {name} is not supported" in reply.raw.decode()) == (not handler)
 
 
-def test_an_application_starts_stops_and_stays_visible_after_deletion(site: SparkHarness) -> None:
-    ids = {"applicationId": site.application(name="etl", interactiveConfiguration={})}
+def test_an_application_starts_stops_and_stays_visible_after_deletion(
+    harness: SparkHarness,
+) -> None:
+    ids = {"applicationId": harness.application(name="etl", interactiveConfiguration={})}
     auto_stop = {"idleTimeoutMinutes": 1}
-    updated = site.emr.update_application(**ids, autoStopConfiguration=auto_stop)["application"]
+    updated = harness.emr.update_application(**ids, autoStopConfiguration=auto_stop)["application"]
     assert (updated["state"], updated["name"], updated["type"]) == ("CREATED", "etl", "Spark")
     assert updated["autoStopConfiguration"] == {"enabled": True, **auto_stop}
-    site.emr.start_application(**ids)
-    assert "STARTED" in rejection(site.emr.update_application, **ids)
-    assert "STARTED" in rejection(site.emr.delete_application, **ids)
-    site.wait(80)
-    assert state_of(site, ids["applicationId"]) == "STOPPED"
-    site.emr.delete_application(**ids)
-    assert state_of(site, ids["applicationId"]) == "TERMINATED"
-    assert "TERMINATED" in rejection(site.emr.start_job_run, **site.job(ids["applicationId"]))
+    harness.emr.start_application(**ids)
+    assert "STARTED" in rejection(harness.emr.update_application, **ids)
+    assert "STARTED" in rejection(harness.emr.delete_application, **ids)
+    harness.wait(80)
+    assert state_of(harness, ids["applicationId"]) == "STOPPED"
+    harness.emr.delete_application(**ids)
+    assert state_of(harness, ids["applicationId"]) == "TERMINATED"
+    assert "TERMINATED" in rejection(harness.emr.start_job_run, **harness.job(ids["applicationId"]))
 
 
-def test_a_run_starts_its_application_only_with_auto_start(site: SparkHarness) -> None:
-    manual = site.application(autoStartConfiguration={"enabled": False})
-    assert "[STARTED]" in rejection(site.emr.start_job_run, **site.job(manual))
-    application_id = site.submit()["applicationId"]
-    assert state_of(site, application_id) == "STARTED"
-    assert "have not ended" in rejection(site.emr.stop_application, applicationId=application_id)
+def test_a_run_starts_its_application_only_with_auto_start(harness: SparkHarness) -> None:
+    manual = harness.application(autoStartConfiguration={"enabled": False})
+    assert "[STARTED]" in rejection(harness.emr.start_job_run, **harness.job(manual))
+    application_id = harness.submit()["applicationId"]
+    assert state_of(harness, application_id) == "STARTED"
+    assert "have not ended" in rejection(harness.emr.stop_application, applicationId=application_id)
 
 
-def test_a_client_token_returns_the_first_result(site: SparkHarness) -> None:
-    first = site.application(clientToken="a")
-    assert site.application(clientToken="a") == first
-    assert error_code(site.application, clientToken="a", name="b") == "ConflictException"
-    assert site.submit("", first, clientToken="a") == site.submit("", first, clientToken="a")
-    assert len(site.emr.list_job_runs(applicationId=first)["jobRuns"]) == 1
+def test_a_client_token_returns_the_first_result(harness: SparkHarness) -> None:
+    first = harness.application(clientToken="a")
+    assert harness.application(clientToken="a") == first
+    assert error_code(harness.application, clientToken="a", name="b") == "ConflictException"
+    assert harness.submit("", first, clientToken="a") == harness.submit("", first, clientToken="a")
+    assert len(harness.emr.list_job_runs(applicationId=first)["jobRuns"]) == 1
 
 
-def test_lists_have_pages_and_filters(site: SparkHarness) -> None:
-    ids = [site.application() for _ in range(5)]
-    pages = site.emr.get_paginator("list_applications").paginate(PaginationConfig={"PageSize": 2})
+def test_lists_have_pages_and_filters(harness: SparkHarness) -> None:
+    ids = [harness.application() for _ in range(5)]
+    pages = harness.emr.get_paginator("list_applications").paginate(
+        PaginationConfig={"PageSize": 2}
+    )
     assert sorted(pages.search("applications[].id")) == sorted(ids)
-    run = site.submit("", ids[0])
-    started = site.emr.list_applications(states=["STARTED", "STOPPED"])["applications"]
+    run = harness.submit("", ids[0])
+    started = harness.emr.list_applications(states=["STARTED", "STOPPED"])["applications"]
     assert [entry["id"] for entry in started] == ids[:1]
     past = datetime(2001, 1, 1, tzinfo=UTC)
-    assert site.emr.list_job_runs(applicationId=ids[0], createdAtAfter=past)["jobRuns"]
-    assert not site.emr.list_job_runs(applicationId=ids[0], createdAtBefore=past)["jobRuns"]
-    assert len(site.emr.list_job_run_attempts(**run)["jobRunAttempts"]) == 1
-    assert error_code(site.emr.get_job_run, **run, attempt=2) == MISSING
-    assert "nextToken" in rejection(site.emr.list_applications, nextToken="x")
+    assert harness.emr.list_job_runs(applicationId=ids[0], createdAtAfter=past)["jobRuns"]
+    assert not harness.emr.list_job_runs(applicationId=ids[0], createdAtBefore=past)["jobRuns"]
+    assert len(harness.emr.list_job_run_attempts(**run)["jobRunAttempts"]) == 1
+    assert error_code(harness.emr.get_job_run, **run, attempt=2) == MISSING
+    assert "nextToken" in rejection(harness.emr.list_applications, nextToken="x")
 
 
-def test_unsupported_members_are_rejected_by_name(site: SparkHarness) -> None:
+def test_unsupported_members_are_rejected_by_name(harness: SparkHarness) -> None:
     for name, value in (
         ("type", "HIVE"),
         ("architecture", "ARM64"),
@@ -109,50 +113,50 @@ def test_unsupported_members_are_rejected_by_name(site: SparkHarness) -> None:
         ("runtimeConfiguration", [{"classification": "hive-site"}]),
         ("monitoringConfiguration", {"cloudWatchLoggingConfiguration": {"enabled": True}}),
     ):
-        assert name in rejection(site.emr.create_application, **SPARK | {name: value})
-    job = site.job(site.application())
+        assert name in rejection(harness.emr.create_application, **SPARK | {name: value})
+    job = harness.job(harness.application())
     for name, value in (
         ("mode", "STREAMING"),
         ("jobDriver", {"hive": {"query": "s3://data/q"}}),
         ("retryPolicy", {"maxAttempts": 2}),
         ("executionIamPolicy", {"policy": "{}"}),
     ):
-        assert name in rejection(site.emr.start_job_run, **job | {name: value})
-    assert "--master" in rejection(site.submit, parameters="--master yarn")
-    assert "flavor" in rejection(site.submit, parameters="--driver-cores 9")
+        assert name in rejection(harness.emr.start_job_run, **job | {name: value})
+    assert "--master" in rejection(harness.submit, parameters="--master yarn")
+    assert "flavor" in rejection(harness.submit, parameters="--driver-cores 9")
 
 
 def test_a_missing_image_names_the_build_command(
-    site: SparkHarness, monkeypatch: pytest.MonkeyPatch
+    harness: SparkHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("guestd.guest_api.ENGINE_PROPERTY", "absent")
-    assert "ringstack image build spark" in rejection(site.submit)
+    assert "ringstack image build spark" in rejection(harness.submit)
 
 
-def test_the_role_must_be_passable_and_trust_the_service(site: SparkHarness) -> None:
-    job = site.job(site.application())
-    assert error_code(site.client("demo").start_job_run, **job) == DENIED
+def test_the_role_must_be_passable_and_trust_the_service(harness: SparkHarness) -> None:
+    job = harness.job(harness.application())
+    assert error_code(harness.client("demo").start_job_run, **job) == DENIED
     foreign = "arn:aws:iam::000000000001:role/job"
-    assert error_code(site.submit, executionRoleArn=foreign) == DENIED
-    assert "does not exist" in rejection(site.submit, executionRoleArn=site.role_arn + "s")
-    untrusted = site.add_role("web", "ec2.amazonaws.com")
-    assert "trust policy" in rejection(site.submit, executionRoleArn=untrusted)
+    assert error_code(harness.submit, executionRoleArn=foreign) == DENIED
+    assert "does not exist" in rejection(harness.submit, executionRoleArn=harness.role_arn + "s")
+    untrusted = harness.add_role("web", "ec2.amazonaws.com")
+    assert "trust policy" in rejection(harness.submit, executionRoleArn=untrusted)
 
 
-def test_other_projects_see_nothing_and_readers_change_nothing(site: SparkHarness) -> None:
-    ids = site.submit()
-    arn = site.job_run(ids)["arn"].replace("/", "%2F")
-    assert site.client("admin").list_applications()["applications"] == []
+def test_other_projects_see_nothing_and_readers_change_nothing(harness: SparkHarness) -> None:
+    ids = harness.submit()
+    arn = harness.job_run(ids)["arn"].replace("/", "%2F")
+    assert harness.client("admin").list_applications()["applications"] == []
     for name, (method, path, handler, *_) in OPERATIONS.items():
         if not handler:
             continue
         target = path.format(application_id=ids["applicationId"], run_id=ids["jobRunId"], arn=arn)
         target += "?tagKeys=a" if name == "UntagResource" else ""
-        job = {key: value for key, value in site.job("").items() if key != "applicationId"}
+        job = {key: value for key, value in harness.job("").items() if key != "applicationId"}
         body = {"clientToken": "a"} | (job if name == "StartJobRun" else {})
         body = {"tags": {"a": "b"}} if name == "TagResource" else body
         statuses = [
-            site.call(method, target, body, who=who, prefix=PREFIX).status
+            harness.call(method, target, body, who=who, prefix=PREFIX).status
             for who in (None, "demo:reader", "admin")
         ]
         may_read = method == "GET" and name != "GetJobRunOutput"
@@ -160,20 +164,20 @@ def test_other_projects_see_nothing_and_readers_change_nothing(site: SparkHarnes
         assert statuses[2] == 404 or path == "/applications", name
 
 
-def test_quotas_and_the_maximum_capacity_reject_oversized_requests(site: SparkHarness) -> None:
-    small = site.application(maximumCapacity={"cpu": "2 vCPU", "memory": "100 GB"})
-    assert "maximumCapacity" in rejection(site.submit, parameters=CLUSTER, application_id=small)
+def test_quotas_and_the_maximum_capacity_reject_oversized_requests(harness: SparkHarness) -> None:
+    small = harness.application(maximumCapacity={"cpu": "2 vCPU", "memory": "100 GB"})
+    assert "maximumCapacity" in rejection(harness.submit, parameters=CLUSTER, application_id=small)
     target, quota = f"/v1/quotas/{PROJECTS['demo']}", {"applications": 2, "vcpus": 2}
-    assert site.admin("PUT", target, {"quota": quota}, prefix="/data-processing").status == 200
-    assert error_code(site.submit, parameters=CLUSTER) == OVER_QUOTA
-    assert error_code(site.application) == OVER_QUOTA
+    assert harness.admin("PUT", target, {"quota": quota}, prefix="/data-processing").status == 200
+    assert error_code(harness.submit, parameters=CLUSTER) == OVER_QUOTA
+    assert error_code(harness.application) == OVER_QUOTA
 
 
 class Link:
     """The internal connection from the object store to the API process."""
 
-    def __init__(self, site: SparkHarness) -> None:
-        self._app = site.apps[PREFIX]
+    def __init__(self, harness: SparkHarness) -> None:
+        self._app = harness.apps[PREFIX]
 
     async def call(self, method: str, path: str, body: bytes, *, headers: dict[str, str]) -> Reply:
         request = request_of(CallHead(method, path, tuple(headers.items()), ""), body)
@@ -181,7 +185,7 @@ class Link:
         return Reply(response.status, dict(response.headers), await read_response_body(response))
 
 
-def relay(site: SparkHarness, method: str, url: str, headers: Any, body: bytes) -> Any:
+def relay(harness: SparkHarness, method: str, url: str, headers: Any, body: bytes) -> Any:
     parts = urlsplit(url)
     encoded = {
         name.lower().encode(): value if isinstance(value, bytes) else value.encode()
@@ -192,16 +196,16 @@ def relay(site: SparkHarness, method: str, url: str, headers: Any, body: bytes) 
     if body:
         request.body.feed(body)
     request.body.finish()
-    return site.run(IamRelay(Link(site)).handle(request))
+    return harness.run(IamRelay(Link(harness)).handle(request))
 
 
 def test_signed_requests_are_relayed_from_the_object_store(
-    site: SparkHarness, monkeypatch: pytest.MonkeyPatch
+    harness: SparkHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The tag operations have an encoded path and a repeated query parameter."""
     row = credentials.new_ec2_row("m" * 31 + "d", PROJECTS["demo"], {"access": "AK", "secret": "s"})
-    site.transact(lambda db: credentials.create(db, site.authority.vault, row))
-    now = datetime.fromtimestamp(site.service.now_us() / 1e6, UTC)
+    harness.transact(lambda db: credentials.create(db, harness.authority.vault, row))
+    now = datetime.fromtimestamp(harness.service.now_us() / 1e6, UTC)
     monkeypatch.setattr("botocore.auth.get_current_datetime", lambda: now)
     emr = _session().create_client(
         "emr-serverless",
@@ -214,7 +218,7 @@ def test_signed_requests_are_relayed_from_the_object_store(
 
     def send(request: Any, **_: Any) -> Any:
         url, body = request.url + suffix, request.body or b""
-        response = relay(site, request.method, url, request.headers, body)
+        response = relay(harness, request.method, url, request.headers, body)
         return aws_response(request, response.status, dict(response.headers), response.body)
 
     emr.meta.events.register("before-send", send)
@@ -227,9 +231,9 @@ def test_signed_requests_are_relayed_from_the_object_store(
 
 
 def test_an_unsigned_relayed_request_does_not_get_the_identity_of_the_proxy(
-    site: SparkHarness,
+    harness: SparkHarness,
 ) -> None:
     headers = {"authorization": "Other x/emr-serverless/aws4_request"}
-    response = relay(site, "GET", "http://store.test/applications", headers, b"")
+    response = relay(harness, "GET", "http://store.test/applications", headers, b"")
     assert response.status == 403
     assert ("x-amzn-ErrorType", "MissingAuthenticationToken") in response.headers

@@ -16,23 +16,23 @@ from tests.support.orchestration_harness import OrchestrationHarness
 
 
 @pytest.fixture(scope="session")
-def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OrchestrationHarness]:
+def shared_harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OrchestrationHarness]:
     harness = OrchestrationHarness(tmp_path_factory.mktemp("stacks"))
     yield harness
     harness.close()
 
 
 @pytest.fixture
-def site(shared_site: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
-    shared_site.advance_clock(60)  # Advance the clock regardless of when the last test ran.
-    yield shared_site
-    shared_site.clear()
+def harness(shared_harness: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
+    shared_harness.advance_clock(60)  # Advance the clock regardless of when the last test ran.
+    yield shared_harness
+    shared_harness.clear()
 
 
 @pytest.fixture
-def identity(site: OrchestrationHarness, tmp_path: Path) -> OrchestrationHarness:
+def identity(harness: OrchestrationHarness, tmp_path: Path) -> OrchestrationHarness:
     """Return the harness with a real identity service added."""
-    if "/identity" not in site.service.apps._apps:
+    if "/identity" not in harness.service.apps._apps:
         plan = BootstrapPlan(
             admin_name="root",
             admin_password="root-secret",
@@ -50,9 +50,11 @@ def identity(site: OrchestrationHarness, tmp_path: Path) -> OrchestrationHarness
             "policy_file": tmp_path / "identity.yaml",
             "federation_file": tmp_path / "federation.yaml",
         }
-        identity_service = site.run(open_service(site.env, site.database, site.keyring, **files))
-        site.authority = site.stack_users._service = identity_service
-        identity_service.stack_owner_lookups.append(partial(stack_owner_of, site.stackd))
-        site.run(bootstrap(identity_service, plan))
-        site.service.apps.add(create_app(identity_service, ADDRESS))
-    return site
+        identity_service = harness.run(
+            open_service(harness.env, harness.database, harness.keyring, **files)
+        )
+        harness.authority = harness.stack_users._service = identity_service
+        identity_service.stack_owner_lookups.append(partial(stack_owner_of, harness.stackd))
+        harness.run(bootstrap(identity_service, plan))
+        harness.service.apps.add(create_app(identity_service, ADDRESS))
+    return harness

@@ -32,9 +32,9 @@ def deployment_template(**more: Any) -> dict[str, Any]:
 class Agent:
     """Simulated guest agent that knows only the server's user data."""
 
-    def __init__(self, site: OrchestrationHarness, server_id: str) -> None:
-        self._site = site
-        encoded = site.show(server_id)["OS-EXT-SRV-ATTR:user_data"]
+    def __init__(self, harness: OrchestrationHarness, server_id: str) -> None:
+        self._harness = harness
+        encoded = harness.show(server_id)["OS-EXT-SRV-ATTR:user_data"]
         text = base64.b64decode(encoded).decode()
         match = SIGNAL_URL.search(text)
         assert match is not None, text
@@ -42,7 +42,7 @@ class Agent:
 
     def work(self) -> list[dict[str, Any]]:
         """Return the pending deployments, with their inputs keyed by name."""
-        response = self._site.call("GET", self._path, who=None, prefix="/orchestration").body
+        response = self._harness.call("GET", self._path, who=None, prefix="/orchestration").body
         return [
             {**deployment, "inputs": {each["name"]: each["value"] for each in deployment["inputs"]}}
             for deployment in response["deployments"]
@@ -52,18 +52,18 @@ class Agent:
         """Report the result of the last deployment, as `heat-config-notify` does."""
         match = SIGNAL_URL.fullmatch(self.work()[-1]["inputs"]["deploy_signal_id"])
         assert match is not None
-        reply = self._site.call("POST", match[1], result, who=None, prefix="/orchestration")
+        reply = self._harness.call("POST", match[1], result, who=None, prefix="/orchestration")
         assert reply.status == 200
 
 
-def start_deployment(site: OrchestrationHarness, stack_template: dict[str, Any]) -> Agent:
+def start_deployment(harness: OrchestrationHarness, stack_template: dict[str, Any]) -> Agent:
     """Create a stack, and return its server's agent once a deployment is pending."""
-    site.stack("POST", "/stacks", {"stack_name": "one", "template": stack_template})
+    harness.stack("POST", "/stacks", {"stack_name": "one", "template": stack_template})
     for _ in range(50):
-        site.look()
-        site.run_until_idle()
-        site.advance_clock(1)
-        server_id = site.resources()["server"]["physical_resource_id"]
-        if server_id and Agent(site, server_id).work():
+        harness.reconcile()
+        harness.run_until_idle()
+        harness.advance_clock(1)
+        server_id = harness.resources()["server"]["physical_resource_id"]
+        if server_id and Agent(harness, server_id).work():
             break
-    return Agent(site, server_id)
+    return Agent(harness, server_id)

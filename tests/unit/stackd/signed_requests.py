@@ -22,12 +22,12 @@ class FixedClockSigner(SigV4Auth):
 
 
 def send_signed(
-    site: OrchestrationHarness, access: str, secret: str, body: bytes, query: str = ""
+    harness: OrchestrationHarness, access: str, secret: str, body: bytes, query: str = ""
 ) -> int:
     """Send a request signed by botocore and return the response status."""
     url = "http://cloud.test:5000/cloudformation/"
     aws_request = AWSRequest("POST", url, {"Host": "cloud.test:5000"}, body)
-    after = dt.datetime.fromtimestamp(site.env.wall_us() // 1_000_000, dt.UTC)
+    after = dt.datetime.fromtimestamp(harness.env.wall_us() // 1_000_000, dt.UTC)
     aws_request.context["timestamp"] = after.strftime("%Y%m%dT%H%M%SZ")
     FixedClockSigner(Credentials(access, secret), "cloudformation", "here").add_auth(aws_request)
     headers = {
@@ -36,4 +36,4 @@ def send_signed(
     request = Request("POST", "/cloudformation/", query, headers)
     request.body.feed(body)
     request.body.finish()
-    return site.run(site.apps["/cloudformation"].handle(request)).status
+    return harness.run(harness.apps["/cloudformation"].handle(request)).status

@@ -31,8 +31,8 @@ def instance_group(user_data: str, size: int, *, rolling: bool = False) -> dict[
     return template_of(launch=configuration, group=group)
 
 
-def member_ids(site: OrchestrationHarness, type_name: str) -> set[str]:
-    reply = site.stack("GET", f"{site.path()}/resources?nested_depth=3&type={type_name}")
+def member_ids(harness: OrchestrationHarness, type_name: str) -> set[str]:
+    reply = harness.stack("GET", f"{harness.path()}/resources?nested_depth=3&type={type_name}")
     return {row["physical_resource_id"] for row in reply.body["resources"]}
 
 

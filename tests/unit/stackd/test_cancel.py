@@ -39,68 +39,70 @@ CANCEL_ACTIONS = ("cancel_update", "cancel_without_rollback")
 OTHER_TEMPLATE: dict[str, Any] = {"Resources": {"a": {"Type": "OS::Heat::None"}}}
 
 
-def start_action(site: OrchestrationHarness, action: str) -> None:
+def start_action(harness: OrchestrationHarness, action: str) -> None:
     """Start an action without waiting for it to finish."""
     if action == "delete":
-        reply = site.stack("DELETE", site.path())
+        reply = harness.stack("DELETE", harness.path())
     elif action == "snapshot":
-        reply = site.stack("POST", f"{site.path()}/snapshots", {})
+        reply = harness.stack("POST", f"{harness.path()}/snapshots", {})
     else:
-        reply = site.stack("POST", f"{site.path()}/actions", {action: None})
+        reply = harness.stack("POST", f"{harness.path()}/actions", {action: None})
     assert reply.status < 300, reply
 
 
 def cancel_action(
-    site: OrchestrationHarness, action: str, cancellation: str = CANCEL_ACTIONS[0]
+    harness: OrchestrationHarness, action: str, cancellation: str = CANCEL_ACTIONS[0]
 ) -> None:
     """Cancel an action, and assert that it failed with no nested stack in progress."""
-    site.look()
-    start_action(site, cancellation)
-    assert site.show_stack()["stack_status"] == f"{action.upper()}_FAILED"
-    assert site.stack("GET", "/stacks?show_nested=1&status=IN_PROGRESS").body["stacks"] == []
+    harness.reconcile()
+    start_action(harness, cancellation)
+    assert harness.show_stack()["stack_status"] == f"{action.upper()}_FAILED"
+    assert harness.stack("GET", "/stacks?show_nested=1&status=IN_PROGRESS").body["stacks"] == []
 
 
-def field_by_resource(site: OrchestrationHarness, column: str) -> dict[str, str]:
+def field_by_resource(harness: OrchestrationHarness, column: str) -> dict[str, str]:
     """Return one field of every resource, including nested ones, by name."""
-    resource_rows = site.stack("GET", f"{site.path()}/resources?nested_depth=2").body["resources"]
+    resource_rows = harness.stack("GET", f"{harness.path()}/resources?nested_depth=2").body[
+        "resources"
+    ]
     return {row["resource_name"]: row[column] for row in resource_rows}
 
 
 @pytest.mark.parametrize("action", ["check", "suspend", "resume", "snapshot"])
 @pytest.mark.parametrize("then", ["check", "suspend", "resume", "update", "delete"])
 def test_cancelled_action_leaves_resources_healthy(
-    site: OrchestrationHarness, action: str, then: str
+    harness: OrchestrationHarness, action: str, then: str
 ) -> None:
     slow = slow_resource(5, action=action)
     template = template_of(
         outer=slow, it=nested_stack(inner=slow, after=heat_test_resource("inner"))
     )
-    site.make(template)
-    before = field_by_resource(site, "physical_resource_id")
-    start_action(site, action)
-    cancel_action(site, action, CANCEL_ACTIONS[len(then) % 2])
+    harness.create(template)
+    before = field_by_resource(harness, "physical_resource_id")
+    start_action(harness, action)
+    cancel_action(harness, action, CANCEL_ACTIONS[len(then) % 2])
     if then == "update":
-        site.change(template)
+        harness.change(template)
     else:
-        start_action(site, then)
-    assert site.made()["stack_status"] == f"{then.upper()}_COMPLETE"
+        start_action(harness, then)
+    assert harness.wait_for_stack()["stack_status"] == f"{then.upper()}_COMPLETE"
     if then != "delete":
-        assert field_by_resource(site, "physical_resource_id") == before
+        assert field_by_resource(harness, "physical_resource_id") == before
     if then not in {"update", "delete"}:
-        assert set(field_by_resource(site, "resource_status").values()) == {
+        assert set(field_by_resource(harness, "resource_status").values()) == {
             f"{then.upper()}_COMPLETE"
         }
 
 
-def test_unhealthy_mark_cleared_by_check_does_not_return(site: OrchestrationHarness) -> None:
+def test_unhealthy_mark_cleared_by_check_does_not_return(harness: OrchestrationHarness) -> None:
     template = template_of(it=nested_stack(disk=DISK, waits=slow_resource(5, action="check")))
-    site.make(template)
-    contents = write_volumes(site, "used")
-    site.stack("PATCH", f"{site.path()}/resources/it", {"mark_unhealthy": True})
-    assert run_action(site, "check") == "CHECK_COMPLETE"
-    start_action(site, "check")
-    cancel_action(site, "check")
-    assert (site.change(template)["stack_status"], read_volumes(site)) == (
+    harness.create(template)
+    contents = write_volumes(harness, "used")
+    harness.stack("PATCH", f"{harness.path()}/resources/it", {"mark_unhealthy": True})
+    assert run_action(harness, "check") == "CHECK_COMPLETE"
+    start_action(harness, "check")
+    cancel_action(harness, "check")
+    assert (harness.change(template)["stack_status"], read_volumes(harness)) == (
         "UPDATE_COMPLETE",
         contents,
     )
@@ -108,132 +110,140 @@ def test_unhealthy_mark_cleared_by_check_does_not_return(site: OrchestrationHarn
 
 @pytest.mark.parametrize("action", ["suspend", "snapshot"])
 def test_next_action_waits_for_operation_still_running_in_service(
-    site: OrchestrationHarness, action: str
+    harness: OrchestrationHarness, action: str
 ) -> None:
-    site.make(template_of(server=SERVER, disk=DISK))
-    start_action(site, action)
-    cancel_action(site, action)
+    harness.create(template_of(server=SERVER, disk=DISK))
+    start_action(harness, action)
+    cancel_action(harness, action)
     next_action = "resume" if action == "suspend" else action
-    start_action(site, next_action)
-    assert site.made()["stack_status"] == f"{next_action.upper()}_COMPLETE"
-    site.run_until_idle()
-    assert site.status(server_state(site)[0]) == "ACTIVE"
+    start_action(harness, next_action)
+    assert harness.wait_for_stack()["stack_status"] == f"{next_action.upper()}_COMPLETE"
+    harness.run_until_idle()
+    assert harness.status(server_state(harness)[0]) == "ACTIVE"
 
 
 @pytest.mark.parametrize("then", ["resume", "update"])
 def test_cancelled_wait_for_guest_does_not_fail_the_deployment(
-    site: OrchestrationHarness, then: str
+    harness: OrchestrationHarness, then: str
 ) -> None:
     template = deployment_template(actions=["CREATE", "SUSPEND"])
-    start_deployment(site, template).answer(result="a")
-    site.finish()
-    start_action(site, "suspend")
-    cancel_action(site, "suspend")
-    status = site.change(template)["stack_status"] if then == "update" else run_action(site, then)
+    start_deployment(harness, template).answer(result="a")
+    harness.finish()
+    start_action(harness, "suspend")
+    cancel_action(harness, "suspend")
+    status = (
+        harness.change(template)["stack_status"] if then == "update" else run_action(harness, then)
+    )
     assert status == f"{then.upper()}_COMPLETE"
 
 
 @pytest.mark.parametrize("then", ["update", "delete"])
-def test_cancelled_delete_keeps_remaining_resources(site: OrchestrationHarness, then: str) -> None:
+def test_cancelled_delete_keeps_remaining_resources(
+    harness: OrchestrationHarness, then: str
+) -> None:
     slow = heat_test_resource("disk", action_wait_secs={"delete": 5})
     template = template_of(
         it=nested_stack(disk=DISK, waits=slow), other=resource("OS::Neutron::Net")
     )
-    site.make(template)
-    contents = write_volumes(site, "used")
-    start_action(site, "delete")
-    cancel_action(site, "delete")
-    site.advance_clock(10)
-    site.finish()
+    harness.create(template)
+    contents = write_volumes(harness, "used")
+    start_action(harness, "delete")
+    cancel_action(harness, "delete")
+    harness.advance_clock(10)
+    harness.finish()
     if then == "update":
-        assert "Error" in site.aws(
+        assert "Error" in harness.aws(
             "UpdateStack", StackName="one", TemplateBody=json.dumps(OTHER_TEMPLATE)
         )
-        assert (site.change(template)["stack_status"], read_volumes(site)) == (
+        assert (harness.change(template)["stack_status"], read_volumes(harness)) == (
             "UPDATE_COMPLETE",
             contents,
         )
-    assert (site.delete(), volume_ids(site)) == ("DELETE_COMPLETE", set())
+    assert (harness.delete(), volume_ids(harness)) == ("DELETE_COMPLETE", set())
 
 
 @root_and_nested
-def test_update_completes_a_cancelled_rollback(site: OrchestrationHarness, is_within: bool) -> None:
+def test_update_completes_a_cancelled_rollback(
+    harness: OrchestrationHarness, is_within: bool
+) -> None:
     template = disk_template(0, is_within, waits=slow_resource(5, action="update", value="a"))
-    site.make(template)
-    contents, disks = write_volumes(site, "used"), disk_ids(site)
+    harness.create(template)
+    contents, disks = write_volumes(harness, "used"), disk_ids(harness)
     start_update(
-        site, disk_template(1, is_within, waits=slow_resource(5, action="update", value="b"))
+        harness, disk_template(1, is_within, waits=slow_resource(5, action="update", value="b"))
     )
-    assert "Error" not in site.aws("CancelUpdateStack", StackName="one")
+    assert "Error" not in harness.aws("CancelUpdateStack", StackName="one")
     # AWS also rejects a second cancellation.
-    assert "Error" in site.aws("CancelUpdateStack", StackName="one")
-    cancel_action(site, "rollback")
-    assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
-    assert (read_volumes(site), volume_ids(site)) == (contents, disks)
+    assert "Error" in harness.aws("CancelUpdateStack", StackName="one")
+    cancel_action(harness, "rollback")
+    assert harness.change(template)["stack_status"] == "UPDATE_COMPLETE"
+    assert (read_volumes(harness), volume_ids(harness)) == (contents, disks)
 
 
 @root_and_nested
-def test_update_completes_a_cancelled_adoption(site: OrchestrationHarness, is_within: bool) -> None:
+def test_update_completes_a_cancelled_adoption(
+    harness: OrchestrationHarness, is_within: bool
+) -> None:
     """Resources not yet adopted cannot be snapshotted and are adopted later."""
     template = disk_template(0, is_within)
-    site.make(template)
-    contents, disks = write_volumes(site, "used"), disk_ids(site)
-    abandon_data = json.dumps(site.stack("DELETE", f"{site.path()}/abandon").body)
-    site.advance_clock(1)
-    site.stack("POST", "/stacks", {"stack_name": "one", "adopt_stack_data": abandon_data})
-    assert cancel(site, "cancel_update") == "ADOPT_FAILED"
-    assert run_action(site, "check") == "CHECK_FAILED"
-    take_snapshot(site, "first", "FAILED")
-    assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
-    assert (read_volumes(site), volume_ids(site)) == (contents, disks)
+    harness.create(template)
+    contents, disks = write_volumes(harness, "used"), disk_ids(harness)
+    abandon_data = json.dumps(harness.stack("DELETE", f"{harness.path()}/abandon").body)
+    harness.advance_clock(1)
+    harness.stack("POST", "/stacks", {"stack_name": "one", "adopt_stack_data": abandon_data})
+    assert cancel(harness, "cancel_update") == "ADOPT_FAILED"
+    assert run_action(harness, "check") == "CHECK_FAILED"
+    take_snapshot(harness, "first", "FAILED")
+    assert harness.change(template)["stack_status"] == "UPDATE_COMPLETE"
+    assert (read_volumes(harness), volume_ids(harness)) == (contents, disks)
 
 
-def test_just_deleted_nested_stack_is_recreated(site: OrchestrationHarness) -> None:
+def test_just_deleted_nested_stack_is_recreated(harness: OrchestrationHarness) -> None:
     """The parent stack has not yet observed the deletion."""
     template = template_of(it=nested_stack(waits=slow_resource(5, action="delete")))
-    site.make(template)
-    inner = site.stack("GET", f"/stacks?owner_id={site.row()['id']}").body["stacks"][0]
-    start_action(site, "delete")
-    site.look()
-    site.advance_clock(10)
-    while (row := site.row(inner["stack_name"]))["status"] == "IN_PROGRESS":
-        site.run(ConvergePass(site.stackd, row).run_once())
-    assert cancel(site, "cancel_update") == "DELETE_FAILED"
-    assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
+    harness.create(template)
+    inner = harness.stack("GET", f"/stacks?owner_id={harness.row()['id']}").body["stacks"][0]
+    start_action(harness, "delete")
+    harness.reconcile()
+    harness.advance_clock(10)
+    while (row := harness.row(inner["stack_name"]))["status"] == "IN_PROGRESS":
+        harness.run(ConvergePass(harness.stackd, row).run_once())
+    assert cancel(harness, "cancel_update") == "DELETE_FAILED"
+    assert harness.change(template)["stack_status"] == "UPDATE_COMPLETE"
 
 
 @root_and_nested
 def test_volume_whose_deletion_was_rejected_is_kept(
-    site: OrchestrationHarness, is_within: bool
+    harness: OrchestrationHarness, is_within: bool
 ) -> None:
-    site.make(disk_template(0, is_within))
-    contents, (disk,) = write_volumes(site, "used"), disk_ids(site)
-    response = site.call(
+    harness.create(disk_template(0, is_within))
+    contents, (disk,) = write_volumes(harness, "used"), disk_ids(harness)
+    response = harness.call(
         "POST", "/snapshots", {"snapshot": {"volume_id": disk}}, prefix="/volume/v3"
     )
-    site.run_until_idle()
-    assert site.delete() == "DELETE_FAILED"
-    site.call("DELETE", f"/snapshots/{response.body['snapshot']['id']}", prefix="/volume/v3")
-    site.run_until_idle()
-    status = site.change(disk_template(0, is_within))["stack_status"]
-    assert (status, read_volumes(site)) == ("UPDATE_COMPLETE", contents)
+    harness.run_until_idle()
+    assert harness.delete() == "DELETE_FAILED"
+    harness.call("DELETE", f"/snapshots/{response.body['snapshot']['id']}", prefix="/volume/v3")
+    harness.run_until_idle()
+    status = harness.change(disk_template(0, is_within))["stack_status"]
+    assert (status, read_volumes(harness)) == ("UPDATE_COMPLETE", contents)
 
 
 @pytest.mark.parametrize("action", ["suspend", "resume"])
 def test_action_fails_if_it_skips_a_failed_resource(
-    site: OrchestrationHarness, action: str
+    harness: OrchestrationHarness, action: str
 ) -> None:
-    site.make(template_of(it=nested_stack(server=SERVER)))
-    site.change(template_of(it=nested_stack(server=SERVER, bad=heat_test_resource(fail=True))))
-    assert run_action(site, action) == f"{action.upper()}_FAILED"
+    harness.create(template_of(it=nested_stack(server=SERVER)))
+    harness.change(template_of(it=nested_stack(server=SERVER, bad=heat_test_resource(fail=True))))
+    assert run_action(harness, action) == f"{action.upper()}_FAILED"
 
 
-def test_resource_deleted_after_failed_update_is_recreated(site: OrchestrationHarness) -> None:
-    site.make(template_of(disk=DISK))
-    (disk,) = disk_ids(site)
+def test_resource_deleted_after_failed_update_is_recreated(harness: OrchestrationHarness) -> None:
+    harness.create(template_of(disk=DISK))
+    (disk,) = disk_ids(harness)
     too_large = template_of(disk=resource(DISK["type"], size=100_000))
-    assert site.change(too_large)["stack_status"] == "UPDATE_FAILED"
-    assert site.call("DELETE", f"/volumes/{disk}", prefix="/volume/v3").status == 202
-    site.run_until_idle()
-    assert site.change(template_of(disk=DISK))["stack_status"] == "UPDATE_COMPLETE"
-    assert disk_ids(site) - {disk}
+    assert harness.change(too_large)["stack_status"] == "UPDATE_FAILED"
+    assert harness.call("DELETE", f"/volumes/{disk}", prefix="/volume/v3").status == 202
+    harness.run_until_idle()
+    assert harness.change(template_of(disk=DISK))["stack_status"] == "UPDATE_COMPLETE"
+    assert disk_ids(harness) - {disk}

@@ -25,21 +25,21 @@ def test_every_iam_type_requires_a_capability() -> None:
 def test_iam_resources_must_be_acknowledged(tmp_path: Path) -> None:
     plain, unnamed = template("OS::Heat::TestResource"), template("AWS::IAM::User")
     custom = template("AWS::IAM::User", UserName="ann")
-    with contextlib.closing(OrchestrationHarness(tmp_path)) as site:
+    with contextlib.closing(OrchestrationHarness(tmp_path)) as harness:
 
         def code(action: str, body: str, *capabilities: str, **more: Any) -> Any:
             request = {"StackName": "one", "Capabilities": capabilities, **more}
-            reply = site.aws(action, "admin", TemplateBody=body, **request)
+            reply = harness.aws(action, "admin", TemplateBody=body, **request)
             return reply.get("Error", {}).get("Code")
 
         for action in "ValidateTemplate", "GetTemplateSummary":
             for body, expected in (plain, None), (unnamed, [IAM]), (custom, [NAMED_IAM]):
-                reply = site.aws(action, "admin", TemplateBody=body)
+                reply = harness.aws(action, "admin", TemplateBody=body)
                 assert (reply.get("Error"), reply.get("Capabilities")) == (None, expected)
         assert code("CreateStack", plain, "CAPABILITY_OTHER") == "ValidationError"
         assert code("CreateStack", unnamed) == code("CreateStack", custom, IAM) == INSUFFICIENT
         assert code("CreateStack", plain) is None
-        site.finish()
+        harness.finish()
         assert code("UpdateStack", unnamed) == INSUFFICIENT
         assert code("CreateChangeSet", unnamed, ChangeSetName="set") == INSUFFICIENT
         for name, body, capability in (

@@ -91,7 +91,7 @@ Outputs:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[OrchestrationHarness]:
+def harness(tmp_path: Path) -> Iterator[OrchestrationHarness]:
     harness = OrchestrationHarness(tmp_path)
     yield harness
     harness.close()
@@ -183,69 +183,71 @@ def test_openstack_resources_accept_heat_style_names() -> None:
     ]
 
 
-def test_instance_with_vpc_and_volume_lifecycle(site: OrchestrationHarness) -> None:
+def test_instance_with_vpc_and_volume_lifecycle(harness: OrchestrationHarness) -> None:
     """The stack is created, updated and deleted, and leaves nothing behind."""
     external = {"name": "outer", "router:external": True}
-    network = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0").body
+    network = harness.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0").body
     subnet = {"network_id": network["network"]["id"], "cidr": "203.0.113.0/24", "ip_version": 4}
-    site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
-    created = site.aws("CreateStack", StackName="web", TemplateBody=VPC_TEMPLATE)
+    harness.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
+    created = harness.aws("CreateStack", StackName="web", TemplateBody=VPC_TEMPLATE)
     assert created["StackId"].startswith("arn:aws:cloudformation:"), created
-    site.finish()
-    (stack,) = site.aws("DescribeStacks", StackName="web")["Stacks"]
+    harness.finish()
+    (stack,) = harness.aws("DescribeStacks", StackName="web")["Stacks"]
     assert stack["StackStatus"] == "CREATE_COMPLETE", stack["StackStatusReason"]
     outputs = {output["OutputKey"]: output for output in stack["Outputs"]}
     assert outputs["Inside"]["OutputValue"].startswith("10.30.1.")
     assert outputs["Outside"]["ExportName"] == "web-address"
     assert outputs["Outside"]["OutputValue"]
-    before = site.resources("web")
+    before = harness.resources("web")
     grown = [{"ParameterKey": "Size", "ParameterValue": "2"}]
-    site.aws("UpdateStack", StackName="web", UsePreviousTemplate=True, Parameters=grown)
-    site.finish()
-    after = site.resources("web")
+    harness.aws("UpdateStack", StackName="web", UsePreviousTemplate=True, Parameters=grown)
+    harness.finish()
+    after = harness.resources("web")
     assert {row["resource_status"] for row in after.values()} <= {
         "CREATE_COMPLETE",
         "UPDATE_COMPLETE",
     }
     assert after["Disk"]["physical_resource_id"] == before["Disk"]["physical_resource_id"]
-    again = site.aws("UpdateStack", StackName="web", UsePreviousTemplate=True, Parameters=grown)
+    again = harness.aws("UpdateStack", StackName="web", UsePreviousTemplate=True, Parameters=grown)
     assert again["Error"]["Message"] == "No updates are to be performed."
-    site.aws("DeleteStack", StackName=created["StackId"])
-    site.finish()
-    (deleted,) = site.aws("DescribeStacks", StackName=created["StackId"])["Stacks"]
+    harness.aws("DeleteStack", StackName=created["StackId"])
+    harness.finish()
+    (deleted,) = harness.aws("DescribeStacks", StackName=created["StackId"])["Stacks"]
     assert deleted["StackStatus"] == "DELETE_COMPLETE", deleted
-    error = site.aws("DescribeStacks", StackName="web")["Error"]
+    error = harness.aws("DescribeStacks", StackName="web")["Error"]
     assert error["Message"] == "Stack with id web does not exist"
     for path, key in (
         ("/ports", "ports"),
         ("/routers", "routers"),
         ("/floatingips", "floatingips"),
     ):
-        remaining = site.call("GET", path, prefix="/network/v2.0").body[key]
+        remaining = harness.call("GET", path, prefix="/network/v2.0").body[key]
         assert [
             item for item in remaining if item["name" if key != "floatingips" else "id"] != ""
         ] == []
 
 
-def test_elastic_ip_gets_its_tags_at_creation_and_update(site: OrchestrationHarness) -> None:
+def test_elastic_ip_gets_its_tags_at_creation_and_update(harness: OrchestrationHarness) -> None:
     external = {"name": "outer", "router:external": True}
-    network = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0").body
+    network = harness.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0").body
     subnet = {"network_id": network["network"]["id"], "cidr": "203.0.113.0/24", "ip_version": 4}
-    site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
+    harness.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     for action, team in (("CreateStack", "web"), ("UpdateStack", "mail")):
         address = {
             "Type": "AWS::EC2::EIP",
             "Properties": {"Tags": [{"Key": "team", "Value": team}]},
         }
-        site.aws(action, StackName="one", TemplateBody=json.dumps({"Resources": {"Ip": address}}))
-        site.finish()
-        response = site.call("GET", "/floatingips", prefix="/network/v2.0").body
+        harness.aws(
+            action, StackName="one", TemplateBody=json.dumps({"Resources": {"Ip": address}})
+        )
+        harness.finish()
+        response = harness.call("GET", "/floatingips", prefix="/network/v2.0").body
         assert [floating_ip["tags"] for floating_ip in response["floatingips"]] == [
             [f"team={team}"]
         ]
 
 
-def test_scaling_policy_grows_instance_group(site: OrchestrationHarness) -> None:
+def test_scaling_policy_grows_instance_group(harness: OrchestrationHarness) -> None:
     """Instances use the VPC's subnets in turn, and security groups are given by ID."""
     template = f"""
 Resources:
@@ -270,14 +272,14 @@ Resources:
 Outputs:
   Url: {{Value: !GetAtt More.AlarmUrl}}
 """
-    site.aws("CreateStack", StackName="group", TemplateBody=template, DisableRollback=True)
-    site.finish()
-    (stack,) = site.aws("DescribeStacks")["Stacks"]
+    harness.aws("CreateStack", StackName="group", TemplateBody=template, DisableRollback=True)
+    harness.finish()
+    (stack,) = harness.aws("DescribeStacks")["Stacks"]
     assert stack["StackStatus"] == "CREATE_COMPLETE", stack["StackStatusReason"]
     path = stack["Outputs"][0]["OutputValue"].removeprefix("http://169.254.169.254")
-    assert site.call("POST", path, {}, who=None, prefix="/orchestration").status == 200
-    site.finish()
-    servers = site.call("GET", "/servers/detail").body["servers"]
+    assert harness.call("POST", path, {}, who=None, prefix="/orchestration").status == 200
+    harness.finish()
+    servers = harness.call("GET", "/servers/detail").body["servers"]
     addresses = sorted(
         entry["addr"]
         for row in servers
@@ -285,9 +287,9 @@ Outputs:
         for entry in entries
     )
     assert [address.rpartition(".")[0] for address in addresses] == ["10.30.1", "10.30.2"]
-    site.aws("DeleteStack", StackName="group")
-    site.finish()
-    assert site.aws("DescribeStacks")["Stacks"] == []
+    harness.aws("DeleteStack", StackName="group")
+    harness.finish()
+    assert harness.aws("DescribeStacks")["Stacks"] == []
 
 
 def test_aws_instance_types_map_to_flavors() -> None:
@@ -308,11 +310,11 @@ def simple_template(value: str, **resources: Any) -> str:
     return str({"Resources": {"One": definition, **resources}}).replace("'", '"')
 
 
-def test_deploy_with_and_without_changes(site: OrchestrationHarness) -> None:
+def test_deploy_with_and_without_changes(harness: OrchestrationHarness) -> None:
     """The calls are those of `aws cloudformation deploy`."""
 
     def deploy(kind: str, template: str) -> dict[str, Any]:
-        site.aws(
+        harness.aws(
             "CreateChangeSet",
             StackName="one",
             ChangeSetName="set",
@@ -320,31 +322,31 @@ def test_deploy_with_and_without_changes(site: OrchestrationHarness) -> None:
             TemplateBody=template,
             Capabilities=["CAPABILITY_IAM"],
         )
-        return site.aws("DescribeChangeSet", ChangeSetName="set", StackName="one")
+        return harness.aws("DescribeChangeSet", ChangeSetName="set", StackName="one")
 
     first = deploy("CREATE", simple_template("a"))
     assert (first["Status"], first["ExecutionStatus"]) == ("CREATE_COMPLETE", "AVAILABLE")
     assert first["Changes"][0]["ResourceChange"]["Action"] == "Add"
-    (stack,) = site.aws("DescribeStacks")["Stacks"]
+    (stack,) = harness.aws("DescribeStacks")["Stacks"]
     assert stack["StackStatus"] == "REVIEW_IN_PROGRESS"
-    site.aws("ExecuteChangeSet", ChangeSetName=first["ChangeSetId"])
-    site.finish()
-    assert site.aws("DescribeStacks")["Stacks"][0]["StackStatus"] == "CREATE_COMPLETE"
+    harness.aws("ExecuteChangeSet", ChangeSetName=first["ChangeSetId"])
+    harness.finish()
+    assert harness.aws("DescribeStacks")["Stacks"][0]["StackStatus"] == "CREATE_COMPLETE"
     same = deploy("UPDATE", simple_template("a"))
     assert same["Status"] == "FAILED"
     assert "didn't contain changes" in same["StatusReason"]
-    rejected = site.aws("ExecuteChangeSet", ChangeSetName="set", StackName="one")
+    rejected = harness.aws("ExecuteChangeSet", ChangeSetName="set", StackName="one")
     assert rejected["Error"]["Code"] == "InvalidChangeSetStatus"
     other = deploy("UPDATE", simple_template("b"))["Changes"][0]["ResourceChange"]
     assert (other["Action"], other["Replacement"]) == ("Modify", "False")
-    site.aws("ExecuteChangeSet", ChangeSetName="set", StackName="one")
-    site.finish()
-    assert site.aws("DescribeStacks")["Stacks"][0]["StackStatus"] == "UPDATE_COMPLETE"
-    events = site.aws("DescribeStackEvents", StackName="one")["StackEvents"]
+    harness.aws("ExecuteChangeSet", ChangeSetName="set", StackName="one")
+    harness.finish()
+    assert harness.aws("DescribeStacks")["Stacks"][0]["StackStatus"] == "UPDATE_COMPLETE"
+    events = harness.aws("DescribeStackEvents", StackName="one")["StackEvents"]
     assert events[0]["ResourceStatus"] == "UPDATE_COMPLETE"
 
 
-def test_stacks_import_exports_of_other_stacks(site: OrchestrationHarness) -> None:
+def test_stacks_import_exports_of_other_stacks(harness: OrchestrationHarness) -> None:
     """An export name has one owner and cannot be removed while it is imported."""
     exporting = """
 Resources: {One: {Type: "OS::Heat::TestResource", Properties: {value: x}}}
@@ -354,25 +356,27 @@ Outputs: {Told: {Value: !GetAtt One.output, Export: {Name: shared}}}
 Resources: {One: {Type: "OS::Heat::TestResource", Properties: {value: !ImportValue shared}}}
 Outputs: {Got: {Value: !GetAtt One.output}}
 """
-    missing = site.aws("CreateStack", StackName="early", TemplateBody=importing)
+    missing = harness.aws("CreateStack", StackName="early", TemplateBody=importing)
     assert "No export named shared found." in missing["Error"]["Message"]
     for name, template in (("owner", exporting), ("user", importing), ("rival", exporting)):
-        site.aws("CreateStack", StackName=name, TemplateBody=template, DisableRollback=True)
-        site.finish()
-    stacks_by_name = {stack["StackName"]: stack for stack in site.aws("DescribeStacks")["Stacks"]}
+        harness.aws("CreateStack", StackName=name, TemplateBody=template, DisableRollback=True)
+        harness.finish()
+    stacks_by_name = {
+        stack["StackName"]: stack for stack in harness.aws("DescribeStacks")["Stacks"]
+    }
     assert stacks_by_name["user"]["Outputs"][0]["OutputValue"] == "x"
     assert stacks_by_name["rival"]["StackStatus"] == "CREATE_FAILED"
     assert "already exported" in stacks_by_name["rival"]["StackStatusReason"]
-    assert site.aws("ListExports")["Exports"][0]["Name"] == "shared"
-    assert site.aws("ListImports", ExportName="shared")["Imports"] == ["user"]
+    assert harness.aws("ListExports")["Exports"][0]["Name"] == "shared"
+    assert harness.aws("ListImports", ExportName="shared")["Imports"] == ["user"]
     change_set = {"StackName": "looked", "ChangeSetName": "set", "ChangeSetType": "CREATE"}
-    assert "Error" not in site.aws("CreateChangeSet", **change_set, TemplateBody=importing)
-    assert "in use by user" in site.aws("DeleteStack", StackName="owner")["Error"]["Message"]
-    changed = site.aws("UpdateStack", StackName="owner", TemplateBody=simple_template("y"))
+    assert "Error" not in harness.aws("CreateChangeSet", **change_set, TemplateBody=importing)
+    assert "in use by user" in harness.aws("DeleteStack", StackName="owner")["Error"]["Message"]
+    changed = harness.aws("UpdateStack", StackName="owner", TemplateBody=simple_template("y"))
     assert "in use by user" in changed["Error"]["Message"]
-    site.aws("DeleteStack", StackName="user")
-    site.finish()
-    assert "Error" not in site.aws("DeleteStack", StackName="owner")
+    harness.aws("DeleteStack", StackName="user")
+    harness.finish()
+    assert "Error" not in harness.aws("DeleteStack", StackName="owner")
 
 
 # Actions that return an empty list to another tenant.
@@ -385,16 +389,16 @@ TENANT_LOCAL_ACTIONS = {
 }  # Actions that cannot refer to another tenant's data.
 
 
-def test_other_tenants_cannot_access_a_stack(site: OrchestrationHarness) -> None:
+def test_other_tenants_cannot_access_a_stack(harness: OrchestrationHarness) -> None:
     """No action finds the stack by name or ID, and readers cannot change it."""
     exporting = (
         simple_template("a")[:-1] + ', "Outputs": {"O": {"Value": "x", "Export": {"Name": "e"}}}}'
     )
-    stack_id = site.aws("CreateStack", StackName="one", TemplateBody=exporting)["StackId"]
-    site.finish()
-    physical_id = site.resources()["One"]["physical_resource_id"]
+    stack_id = harness.aws("CreateStack", StackName="one", TemplateBody=exporting)["StackId"]
+    harness.finish()
+    physical_id = harness.resources()["One"]["physical_resource_id"]
     change = {"ChangeSetName": "set", "TemplateBody": simple_template("b")}
-    change_set_id = site.aws("CreateChangeSet", StackName="one", **change)["Id"]
+    change_set_id = harness.aws("CreateChangeSet", StackName="one", **change)["Id"]
     foreign: dict[str, dict[str, Any]] = {
         "CancelUpdateStack": {"StackName": stack_id},
         "CreateChangeSet": {"StackName": stack_id, **change},
@@ -418,24 +422,26 @@ def test_other_tenants_cannot_access_a_stack(site: OrchestrationHarness) -> None
         },
         "UpdateStack": {"StackName": stack_id, "TemplateBody": simple_template("c")},
     }
-    operations = CloudFormation(site.stackd).operations
+    operations = CloudFormation(harness.stackd).operations
     assert operations.keys() == foreign.keys() | LIST_ACTIONS | TENANT_LOCAL_ACTIONS
     for action, arguments in foreign.items():
-        response = site.aws(action, who="other", **arguments)
+        response = harness.aws(action, who="other", **arguments)
         assert "Error" in response or action == "DeleteStack", (
             action
         )  # Deleting a stack that is not found succeeds.
     for action in LIST_ACTIONS:
-        response = site.aws(action, who="other")
+        response = harness.aws(action, who="other")
         assert not any(response.get(name) for name in ("Exports", "Stacks", "StackSummaries"))
-    assert site.show_stack()["stack_status"] == "CREATE_COMPLETE"
+    assert harness.show_stack()["stack_status"] == "CREATE_COMPLETE"
     secret = "http://169.254.169.254/signal/x/rsw1.c2VjcmV0"
-    site.aws("CreateStack", StackName="two", TemplateBody=simple_template(secret))
+    harness.aws("CreateStack", StackName="two", TemplateBody=simple_template(secret))
     for caller, is_visible in (("demo", True), ("demo:reader", False)):
-        assert (secret in str(site.aws("GetTemplate", who=caller, StackName="two"))) == is_visible
+        assert (
+            secret in str(harness.aws("GetTemplate", who=caller, StackName="two"))
+        ) == is_visible
     for action, arguments in foreign.items():
         if action.startswith(("Cancel", "Create", "Delete", "Execute", "Signal", "Update")):
-            rejected = site.aws(action, who="demo:reader", **arguments)
+            rejected = harness.aws(action, who="demo:reader", **arguments)
             assert rejected["Error"]["Code"] == "AccessDenied", action
 
 
@@ -458,20 +464,20 @@ def test_malformed_query_parameters_are_rejected(text: str) -> None:
         nested(fields(text))
 
 
-def test_sigv4_signature_grants_the_same_access_as_a_token(site: OrchestrationHarness) -> None:
+def test_sigv4_signature_grants_the_same_access_as_a_token(harness: OrchestrationHarness) -> None:
     project = PROJECTS["demo"]
     owner = Identity(user_id="u", project_id=project, roles=("member", "reader"))
-    site.signers["KEY"] = ("secret", owner)
-    site.signers["NARROW"] = ("secret", msgspec.structs.replace(owner, access_limited=True))
+    harness.signers["KEY"] = ("secret", owner)
+    harness.signers["NARROW"] = ("secret", msgspec.structs.replace(owner, access_limited=True))
     body = b"Action=ListStacks&Version=2010-05-15"
-    assert send_signed(site, "KEY", "secret", body) == 200
+    assert send_signed(harness, "KEY", "secret", body) == 200
     # The query string is not signed.
-    assert send_signed(site, "KEY", "secret", body, "NextToken=x") == 400
+    assert send_signed(harness, "KEY", "secret", body, "NextToken=x") == 400
     for access, secret in (("KEY", "other"), ("AWAY", "secret"), ("NARROW", "secret")):
-        assert send_signed(site, access, secret, body) == 403
+        assert send_signed(harness, access, secret, body) == 403
 
 
-def test_nested_stack_loads_its_template_from_url(site: OrchestrationHarness) -> None:
+def test_nested_stack_loads_its_template_from_url(harness: OrchestrationHarness) -> None:
     """A new URL updates the nested stack in place, and its outputs are readable."""
 
     def inner(word: str) -> bytes:
@@ -489,27 +495,29 @@ def test_nested_stack_loads_its_template_from_url(site: OrchestrationHarness) ->
 
     names = ("first", "second")
     for name in names:
-        store_template(site, "demo", inner(name), name)
-    site.make(outer("first"))
-    before = site.resources()["Inner"]["physical_resource_id"]
-    assert site.told() == {"Told": "first!"}
-    stack = site.change(outer("second"))
+        store_template(harness, "demo", inner(name), name)
+    harness.create(outer("first"))
+    before = harness.resources()["Inner"]["physical_resource_id"]
+    assert harness.outputs() == {"Told": "first!"}
+    stack = harness.change(outer("second"))
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    assert site.told() == {"Told": "second!"}
-    assert site.resources()["Inner"]["physical_resource_id"] == before
-    assert "there is no object" in site.make(outer("third"), "two")["stack_status_reason"]
+    assert harness.outputs() == {"Told": "second!"}
+    assert harness.resources()["Inner"]["physical_resource_id"] == before
+    assert "there is no object" in harness.create(outer("third"), "two")["stack_status_reason"]
     for path in (*(f"/demo-box/{name}" for name in names), "/demo-box"):
-        site.run(site.objects.call_as_member(PROJECTS["demo"], "DELETE", path))
+        harness.run(harness.objects.call_as_member(PROJECTS["demo"], "DELETE", path))
 
 
-def test_template_url_must_be_an_object_of_the_project(site: OrchestrationHarness) -> None:
+def test_template_url_must_be_an_object_of_the_project(harness: OrchestrationHarness) -> None:
     """Long templates need a URL. External URLs and other projects' objects are rejected."""
-    store_template(site, "demo", simple_template("x").encode() + b"\n#" + b"x" * 60_000)
-    store_template(site, "other", simple_template("x").encode())
+    store_template(harness, "demo", simple_template("x").encode() + b"\n#" + b"x" * 60_000)
+    store_template(harness, "other", simple_template("x").encode())
     store = "http://cloud.test:8080"
-    response = site.aws("CreateStack", StackName="far", TemplateURL=f"{store}/demo-box/a%20b.yaml")
+    response = harness.aws(
+        "CreateStack", StackName="far", TemplateURL=f"{store}/demo-box/a%20b.yaml"
+    )
     assert "StackId" in response, response
-    assert site.made("far")["stack_status"] == "CREATE_COMPLETE"
+    assert harness.wait_for_stack("far")["stack_status"] == "CREATE_COMPLETE"
     for url in (
         f"{store}/other-box/a%20b.yaml",
         f"{store}/demo-box/none",
@@ -519,8 +527,10 @@ def test_template_url_must_be_an_object_of_the_project(site: OrchestrationHarnes
         f"{store}/demo-box/a%0d%0aX: b",
         "http://[::1/demo-box/a%20b.yaml",
     ):
-        rejected = site.aws("ValidateTemplate", TemplateURL=url)
+        rejected = harness.aws("ValidateTemplate", TemplateURL=url)
         assert rejected["Error"]["Code"] == "ValidationError", url
     for project, name in (("demo", "demo-box"), ("other", "other-box")):
-        site.run(site.objects.call_as_member(PROJECTS[project], "DELETE", f"/{name}/a%20b.yaml"))
-        site.run(site.objects.call_as_member(PROJECTS[project], "DELETE", f"/{name}"))
+        harness.run(
+            harness.objects.call_as_member(PROJECTS[project], "DELETE", f"/{name}/a%20b.yaml")
+        )
+        harness.run(harness.objects.call_as_member(PROJECTS[project], "DELETE", f"/{name}"))

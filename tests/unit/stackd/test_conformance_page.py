@@ -15,15 +15,15 @@ ROW = re.compile(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|$", re.MULTILINE)
 
 def test_the_page_lists_every_operation_and_type(tmp_path: Path) -> None:
     """The page is compared with the routing table."""
-    site, page = OrchestrationHarness(tmp_path), PAGE.read_text()
+    harness, page = OrchestrationHarness(tmp_path), PAGE.read_text()
     expected = sorted(
         (
             f"{route.method} {route.path}",
             "none (public)" if route.rule == PUBLIC else f"`{route.rule}`",
         )
-        for route in site.apps["/orchestration"].table.routes
+        for route in harness.apps["/orchestration"].table.routes
     )
-    site.close()
+    harness.close()
     assert sorted(ROW.findall(page)) == expected
     assert f"{len(expected)} operations" in page
     assert [name for name in RESOURCE_TYPES if f"`{name}`" not in page] == []

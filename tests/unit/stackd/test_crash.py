@@ -29,56 +29,56 @@ def template(word: str) -> dict[str, Any]:
     )
 
 
-def count_volumes_and_networks(site: OrchestrationHarness) -> tuple[int, int]:
+def count_volumes_and_networks(harness: OrchestrationHarness) -> tuple[int, int]:
     """Return the numbers of existing volumes and networks."""
-    volumes = site.call("GET", "/volumes", prefix="/volume/v3").body["volumes"]
-    networks = site.call("GET", "/networks", prefix="/network/v2.0").body["networks"]
+    volumes = harness.call("GET", "/volumes", prefix="/volume/v3").body["volumes"]
+    networks = harness.call("GET", "/networks", prefix="/network/v2.0").body["networks"]
     return len(volumes), len(networks)
 
 
-def finishes_before_crash(site: OrchestrationHarness, step: int) -> bool:
+def finishes_before_crash(harness: OrchestrationHarness, step: int) -> bool:
     """Run with a crash after write `step`; return True if the run finished first.
 
     The crash may happen inside a transaction or after one.
     """
-    site.steps.count, site.steps.die_at = 0, step
+    harness.steps.count, harness.steps.die_at = 0, step
     try:
-        site.finish()
+        harness.finish()
     except (Killed, BaseExceptionGroup):  # Several tasks are killed together.
-        site.restart_workers()
+        harness.restart_workers()
         return False
     finally:
-        site.steps.die_at = -1
+        harness.steps.die_at = -1
     return True
 
 
 @pytest.mark.parametrize("first", range(1, 4))
-def test_stack_operations_survive_crashes(site: OrchestrationHarness, first: int) -> None:
+def test_stack_operations_survive_crashes(harness: OrchestrationHarness, first: int) -> None:
     """Create, update and delete each crash at every third write."""
     body = {"stack_name": "one", "template": template("a")}
-    site.stack("POST", "/stacks", body)
-    baseline = count_volumes_and_networks(site)
+    harness.stack("POST", "/stacks", body)
+    baseline = count_volumes_and_networks(harness)
     for word, status in (("a", "CREATE"), ("b", "UPDATE"), (None, "DELETE")):
         if word == "b":
-            site.stack("PUT", site.path(), {"template": template("b")})
+            harness.stack("PUT", harness.path(), {"template": template("b")})
         elif word is None:
-            site.stack("DELETE", site.path())
+            harness.stack("DELETE", harness.path())
         step = first
-        while not finishes_before_crash(site, step):
+        while not finishes_before_crash(harness, step):
             step += 3
-        assert site.show_stack()["stack_status"] == f"{status}_COMPLETE"
+        assert harness.show_stack()["stack_status"] == f"{status}_COMPLETE"
         added = 0 if word is None else 1
-        assert count_volumes_and_networks(site) == (baseline[0] + added, baseline[1] + added)
+        assert count_volumes_and_networks(harness) == (baseline[0] + added, baseline[1] + added)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_stack_of_200_resources_survives_random_crashes(
-    site: OrchestrationHarness, seed: int
+    harness: OrchestrationHarness, seed: int
 ) -> None:
     """No operation gets stuck, and no volume or network is leaked."""
     random = Random(seed)
-    baseline = count_volumes_and_networks(site)
+    baseline = count_volumes_and_networks(harness)
 
     def large(word: str) -> dict[str, Any]:
         disks = {f"disk{n}": resource("OS::Cinder::Volume", size=1) for n in range(5)}
@@ -91,16 +91,16 @@ def test_stack_of_200_resources_survives_random_crashes(
 
     for action, value in (("CREATE", "a"), ("UPDATE", "b"), ("DELETE", None)):
         if action == "CREATE":
-            site.stack("POST", "/stacks", {"stack_name": "one", "template": large("a")})
+            harness.stack("POST", "/stacks", {"stack_name": "one", "template": large("a")})
         elif action == "UPDATE":
-            site.stack("PUT", site.path(), {"template": large("b")})
+            harness.stack("PUT", harness.path(), {"template": large("b")})
         else:
-            site.stack("DELETE", site.path())
+            harness.stack("DELETE", harness.path())
         crashes = 0
-        while not finishes_before_crash(site, random.randint(1, 60)) and crashes < 40:
+        while not finishes_before_crash(harness, random.randint(1, 60)) and crashes < 40:
             crashes += 1
-        site.finish()
+        harness.finish()
         assert crashes
-        assert site.show_stack()["stack_status"] == f"{action}_COMPLETE"
+        assert harness.show_stack()["stack_status"] == f"{action}_COMPLETE"
         added = 0 if value is None else 5
-        assert count_volumes_and_networks(site) == (baseline[0] + added, baseline[1] + added)
+        assert count_volumes_and_networks(harness) == (baseline[0] + added, baseline[1] + added)

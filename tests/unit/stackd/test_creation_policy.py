@@ -27,55 +27,59 @@ def signalled(definition: dict[str, Any], **signal: Any) -> dict[str, Any]:
     return definition | {"CreationPolicy": {"ResourceSignal": {"Timeout": "PT1M", **signal}}}
 
 
-def submit(site: OrchestrationHarness, action: str, **resources: Any) -> dict[str, Any]:
+def submit(harness: OrchestrationHarness, action: str, **resources: Any) -> dict[str, Any]:
     """Create or update the stack `one`, and run it until it has to wait."""
-    site.advance_clock(1)
+    harness.advance_clock(1)
     body = json.dumps({"Resources": resources})
-    response = site.aws(action, StackName="one", TemplateBody=body)
+    response = harness.aws(action, StackName="one", TemplateBody=body)
     for _ in range(4):
-        site.look()
-        site.run_until_idle()
-        site.advance_clock(1)
+        harness.reconcile()
+        harness.run_until_idle()
+        harness.advance_clock(1)
     return response
 
 
-def signal(site: OrchestrationHarness, name: str, unique_id: str, status: str = "SUCCESS") -> str:
+def signal(
+    harness: OrchestrationHarness, name: str, unique_id: str, status: str = "SUCCESS"
+) -> str:
     """Send a signal, and return the error message or ""."""
     fields = {"LogicalResourceId": name, "UniqueId": unique_id, "Status": status}
-    response = site.aws("SignalResource", StackName="one", **fields)
-    site.look()
+    response = harness.aws("SignalResource", StackName="one", **fields)
+    harness.reconcile()
     return str(response.get("Error", {}).get("Message", ""))
 
 
-def status_of(site: OrchestrationHarness) -> str:
-    return str(site.aws("DescribeStacks", StackName="one")["Stacks"][0]["StackStatus"])
+def status_of(harness: OrchestrationHarness) -> str:
+    return str(harness.aws("DescribeStacks", StackName="one")["Stacks"][0]["StackStatus"])
 
 
-def reasons(site: OrchestrationHarness) -> list[str]:
-    events = site.aws("DescribeStackEvents", StackName="one")["StackEvents"]
+def reasons(harness: OrchestrationHarness) -> list[str]:
+    events = harness.aws("DescribeStackEvents", StackName="one")["StackEvents"]
     return [event["ResourceStatusReason"] for event in events]
 
 
-def test_early_signals_count_and_duplicates_do_not(site: OrchestrationHarness) -> None:
+def test_early_signals_count_and_duplicates_do_not(harness: OrchestrationHarness) -> None:
     second = signalled(aws_resource(WAIT), Count=2) | {"DependsOn": "First"}
-    submit(site, "CreateStack", First=signalled(aws_resource(WAIT)), Second=second)
-    assert signal(site, "Second", "a") == ""
-    assert "already exists" in signal(site, "Second", "a")
-    assert "does not exist" in signal(site, "Third", "a")
-    assert (signal(site, "First", "a"), status_of(site)) == ("", "CREATE_IN_PROGRESS")
-    assert (signal(site, "Second", "b"), status_of(site)) == ("", "CREATE_COMPLETE")
-    assert "CREATE_COMPLETE state and cannot be signaled" in signal(site, "Second", "c")
+    submit(harness, "CreateStack", First=signalled(aws_resource(WAIT)), Second=second)
+    assert signal(harness, "Second", "a") == ""
+    assert "already exists" in signal(harness, "Second", "a")
+    assert "does not exist" in signal(harness, "Third", "a")
+    assert (signal(harness, "First", "a"), status_of(harness)) == ("", "CREATE_IN_PROGRESS")
+    assert (signal(harness, "Second", "b"), status_of(harness)) == ("", "CREATE_COMPLETE")
+    assert "CREATE_COMPLETE state and cannot be signaled" in signal(harness, "Second", "c")
 
 
-def test_failure_signal_rolls_back_without_waiting_for_others(site: OrchestrationHarness) -> None:
-    submit(site, "CreateStack", **dict.fromkeys("AB", signalled(aws_resource(WAIT))))
-    signal(site, "A", "i-1", "FAILURE")
-    assert status_of(site) == "ROLLBACK_COMPLETE"
-    assert "Received FAILURE signal with UniqueId i-1" in reasons(site)
+def test_failure_signal_rolls_back_without_waiting_for_others(
+    harness: OrchestrationHarness,
+) -> None:
+    submit(harness, "CreateStack", **dict.fromkeys("AB", signalled(aws_resource(WAIT))))
+    signal(harness, "A", "i-1", "FAILURE")
+    assert status_of(harness) == "ROLLBACK_COMPLETE"
+    assert "Received FAILURE signal with UniqueId i-1" in reasons(harness)
 
 
 def test_only_an_instance_of_the_stack_signals_and_a_replacement_waits_again(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
     def call_as(server_id: str, action: str = "SignalResource", issuer: str = PRINCIPAL) -> int:
         instance_id = INSTANCE.ec2_id(server_id)
@@ -86,29 +90,33 @@ def test_only_an_instance_of_the_stack_signals_and_a_replacement_waits_again(
             access_key=f"{server_id}/grant",
         )
         parent = Identity(user_id=issuer)
-        site.signers["role"] = ("secret", identity, ((),), "/web", "", 0, parent)  # type: ignore[assignment]
+        harness.signers["role"] = ("secret", identity, ((),), "/web", "", 0, parent)  # type: ignore[assignment]
         fields = {"Action": action, "StackName": "one", "LogicalResourceId": "Vm"}
         fields |= {"UniqueId": instance_id, "Status": "SUCCESS", "ContentType": "JSON"}
-        return send_signed(site, "role", "secret", urlencode(fields).encode())
+        return send_signed(harness, "role", "secret", urlencode(fields).encode())
 
-    submit(site, "CreateStack", Vm=signalled(aws_resource("AWS::EC2::Instance", **LAUNCH)))
-    server = site.resources()["Vm"]["physical_resource_id"]
-    assert status_of(site) == "CREATE_IN_PROGRESS"
+    submit(harness, "CreateStack", Vm=signalled(aws_resource("AWS::EC2::Instance", **LAUNCH)))
+    server = harness.resources()["Vm"]["physical_resource_id"]
+    assert status_of(harness) == "CREATE_IN_PROGRESS"
     assert call_as("0" * 32) == call_as(server, "DeleteStack") == 403
     assert call_as(server, issuer="caller-of-assume-role") == 403
     assert call_as(server) == 200
-    assert site.made()["stack_status"] == "CREATE_COMPLETE"
+    assert harness.wait_for_stack()["stack_status"] == "CREATE_COMPLETE"
 
     moved = aws_resource("AWS::EC2::Instance", **LAUNCH, AvailabilityZone="nova")
-    submit(site, "UpdateStack", Vm=signalled(moved))
-    site.finish()
-    assert status_of(site) == "UPDATE_ROLLBACK_COMPLETE"
-    assert "Failed to receive 1 resource signal(s) within the specified duration" in reasons(site)
-    assert site.resources()["Vm"]["physical_resource_id"] == server
+    submit(harness, "UpdateStack", Vm=signalled(moved))
+    harness.finish()
+    assert status_of(harness) == "UPDATE_ROLLBACK_COMPLETE"
+    assert "Failed to receive 1 resource signal(s) within the specified duration" in reasons(
+        harness
+    )
+    assert harness.resources()["Vm"]["physical_resource_id"] == server
 
 
 @pytest.mark.parametrize(("percent", "status"), [(50, "CREATE"), (100, "ROLLBACK")])
-def test_group_needs_its_percentage(site: OrchestrationHarness, percent: int, status: str) -> None:
+def test_group_needs_its_percentage(
+    harness: OrchestrationHarness, percent: int, status: str
+) -> None:
     group = aws_resource(
         "AWS::AutoScaling::AutoScalingGroup",
         MinSize=0,
@@ -120,9 +128,9 @@ def test_group_needs_its_percentage(site: OrchestrationHarness, percent: int, st
         "MinSuccessfulInstancesPercent": percent
     }
     launch = aws_resource("AWS::AutoScaling::LaunchConfiguration", **LAUNCH)
-    submit(site, "CreateStack", Launch=launch, Group=group)
-    assert signal(site, "Group", "a") == signal(site, "Group", "b", "FAILURE") == ""
-    assert site.made()["stack_status"] == f"{status}_COMPLETE"
+    submit(harness, "CreateStack", Launch=launch, Group=group)
+    assert signal(harness, "Group", "a") == signal(harness, "Group", "b", "FAILURE") == ""
+    assert harness.wait_for_stack()["stack_status"] == f"{status}_COMPLETE"
 
 
 @pytest.mark.parametrize(
@@ -135,6 +143,6 @@ def test_group_needs_its_percentage(site: OrchestrationHarness, percent: int, st
     ],
 )
 def test_invalid_policy_is_rejected(
-    site: OrchestrationHarness, definition: dict[str, Any], error: str
+    harness: OrchestrationHarness, definition: dict[str, Any], error: str
 ) -> None:
-    assert error in submit(site, "CreateStack", One=definition)["Error"]["Message"]
+    assert error in submit(harness, "CreateStack", One=definition)["Error"]["Message"]

@@ -96,8 +96,8 @@ class Generator:
 class Model:
     """The IDs of the volumes that must still exist, by name. Each stores a prefix of its ID."""
 
-    def __init__(self, site: OrchestrationHarness) -> None:
-        self._site = site
+    def __init__(self, harness: OrchestrationHarness) -> None:
+        self._harness = harness
         self._expected: dict[str, str] = {}
 
     def allow_loss_except(self, revision: Revision) -> None:
@@ -109,45 +109,47 @@ class Model:
 
     def verify(self) -> list[str]:
         """Check all expected volumes and their contents. Return the names of all volumes."""
-        volumes = list_volumes(self._site)
+        volumes = list_volumes(self._harness)
         existing = {(volume["name"], volume["id"]) for volume in volumes}
         assert set(self._expected.items()) <= existing
         for volume_id in self._expected.values():
-            assert swap_volume_data(self._site, volume_id) == volume_id[:16].encode()
+            assert swap_volume_data(self._harness, volume_id) == volume_id[:16].encode()
         for volume in volumes:
             if volume["name"] not in self._expected and volume["status"] == "available":
-                swap_volume_data(self._site, volume["id"], volume["id"][:16].encode())
+                swap_volume_data(self._harness, volume["id"], volume["id"][:16].encode())
                 self._expected[volume["name"]] = volume["id"]
         return sorted(volume["name"] for volume in volumes)
 
 
-def list_volumes(site: OrchestrationHarness) -> list[dict[str, Any]]:
-    return list(site.call("GET", "/volumes/detail", prefix="/volume/v3").body["volumes"])
+def list_volumes(harness: OrchestrationHarness) -> list[dict[str, Any]]:
+    return list(harness.call("GET", "/volumes/detail", prefix="/volume/v3").body["volumes"])
 
 
-def run_sequence(site: OrchestrationHarness, seed: int, steps: int) -> None:
+def run_sequence(harness: OrchestrationHarness, seed: int, steps: int) -> None:
     rng = random.Random(seed)
-    generator, model = Generator(rng), Model(site)
-    site.make(**generator.generate(with_faults=False).body)
+    generator, model = Generator(rng), Model(harness)
+    harness.create(**generator.generate(with_faults=False).body)
     model.verify()
     for step in range(steps):
         is_last = step == steps - 1
         revision = generator.generate(with_faults=not is_last)
-        site.advance_clock(1)
-        assert site.stack("PUT", site.path(), revision.body).status == 202
+        harness.advance_clock(1)
+        assert harness.stack("PUT", harness.path(), revision.body).status == 202
         outcome = "finish" if is_last else rng.choice(["finish", "supersede", *CANCELLATIONS])
         if outcome != "finish":
             for _ in range(rng.randint(0, 3)):
-                site.run_until_idle()
-                site.look()
+                harness.run_until_idle()
+                harness.reconcile()
             if outcome != "cancel_update" and revision.can_succeed_at_once:
                 model.allow_loss_except(revision)  # The cleanup may have begun.
-            if outcome == "supersede" and site.row()["action"] == "UPDATE":
+            if outcome == "supersede" and harness.row()["action"] == "UPDATE":
                 continue
             if outcome in CANCELLATIONS:
-                assert site.stack("POST", f"{site.path()}/actions", {outcome: None}).status < 500
-        stack = site.made()
-        site.run_until_idle()
+                assert (
+                    harness.stack("POST", f"{harness.path()}/actions", {outcome: None}).status < 500
+                )
+        stack = harness.wait_for_stack()
+        harness.run_until_idle()
         assert stack["stack_status"] == "UPDATE_COMPLETE" or not is_last, stack
         applied = generator.revisions[int(stack["description"])]
         if stack["stack_status"] == "ROLLBACK_COMPLETE":
@@ -157,33 +159,33 @@ def run_sequence(site: OrchestrationHarness, seed: int, steps: int) -> None:
             assert model.verify() == sorted(applied.volumes)
         else:
             model.verify()
-    assert site.delete() == "DELETE_COMPLETE"
-    assert list_volumes(site) == []
-    assert site.stack("GET", "/stacks?show_nested=1").body["stacks"] == []
+    assert harness.delete() == "DELETE_COMPLETE"
+    assert list_volumes(harness) == []
+    assert harness.stack("GET", "/stacks?show_nested=1").body["stacks"] == []
 
 
 @pytest.fixture
-def site_without_volume_quota(site: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
+def harness_without_volume_quota(harness: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
     """Return the harness without a volume quota. Failed updates accumulate retired volumes."""
     path = f"/volume/v3/os-quota-sets/{PROJECTS['demo']}"
     assert (
-        call_service(site, "PUT", path, {"quota_set": {"volumes": -1}})["quota_set"]["volumes"]
+        call_service(harness, "PUT", path, {"quota_set": {"volumes": -1}})["quota_set"]["volumes"]
         == -1
     )
-    yield site
-    call_service(site, "DELETE", path)
+    yield harness
+    call_service(harness, "DELETE", path)
 
 
 @pytest.mark.parametrize("seed", range(2))
 def test_volumes_survive_random_operations(
-    site_without_volume_quota: OrchestrationHarness, seed: int
+    harness_without_volume_quota: OrchestrationHarness, seed: int
 ) -> None:
-    run_sequence(site_without_volume_quota, seed, steps=5)
+    run_sequence(harness_without_volume_quota, seed, steps=5)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(100, 140))
 def test_volumes_survive_many_random_operations(
-    site_without_volume_quota: OrchestrationHarness, seed: int
+    harness_without_volume_quota: OrchestrationHarness, seed: int
 ) -> None:
-    run_sequence(site_without_volume_quota, seed, steps=12)
+    run_sequence(harness_without_volume_quota, seed, steps=12)

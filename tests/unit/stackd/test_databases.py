@@ -35,22 +35,22 @@ PROPERTIES: dict[str, Any] = {
 }
 
 
-class DatabaseSite(GuestHarness, OrchestrationHarness):
+class DatabaseHarness(GuestHarness, OrchestrationHarness):
     """A harness whose database guests apply every change."""
 
     definitions = (databased.app.DEFINITION,)
 
     def finish(self, looks: int = 100) -> None:
         for _ in range(looks):
-            if not self.look():
+            if not self.reconcile():
                 return
             self.wait(2)
         raise AssertionError("a stack operation is still in progress")
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[DatabaseSite]:
-    harness = DatabaseSite(tmp_path)
+def harness(tmp_path: Path) -> Iterator[DatabaseHarness]:
+    harness = DatabaseHarness(tmp_path)
     harness.behaviour = lambda _, desired: healthy_report(desired)
     yield harness
     harness.close()
@@ -61,14 +61,14 @@ def template(**changes: Any) -> dict[str, Any]:
     return template_of(outputs, db=resource("OS::Trove::Instance", **PROPERTIES | changes))
 
 
-def test_update_keeps_the_instance(site: DatabaseSite) -> None:
-    stack = site.make(template())
-    path = f"{INSTANCES}/{completed_ids(site, stack)['db']}"
+def test_update_keeps_the_instance(harness: DatabaseHarness) -> None:
+    stack = harness.create(template())
+    path = f"{INSTANCES}/{completed_ids(harness, stack)['db']}"
     outputs = {output["output_key"]: output["output_value"] for output in stack["outputs"]}
-    assert [outputs["hostname"]] == call_service(site, "GET", path)["instance"]["ip"]
+    assert [outputs["hostname"]] == call_service(harness, "GET", path)["instance"]["ip"]
     assert outputs["href"].endswith(path)
-    call_service(site, "POST", f"{path}/databases", {"databases": [{"name": "manual"}]})
-    site.add_engine_image("postgresql", "17.7")
+    call_service(harness, "POST", f"{path}/databases", {"databases": [{"name": "manual"}]})
+    harness.add_engine_image("postgresql", "17.7")
     changes = {
         "name": "shop",
         "flavor": "f2",
@@ -78,49 +78,49 @@ def test_update_keeps_the_instance(site: DatabaseSite) -> None:
         "databases": [{"name": "orders"}, {"name": "reports"}],
         "users": [{"name": "app", "password": "second", "databases": ["reports"]}],
     }
-    assert path.endswith(completed_ids(site, site.change(template(**changes)))["db"])
-    instance = call_service(site, "GET", path)["instance"]
+    assert path.endswith(completed_ids(harness, harness.change(template(**changes)))["db"])
+    instance = call_service(harness, "GET", path)["instance"]
     assert (instance["name"], instance["status"]) == ("shop", "ACTIVE")
     assert (instance["flavor"]["id"], instance["volume"]["size"]) == ("2", 2)
     assert instance["datastore"]["version"] == "17.7"
-    desired = site.agent(instance["id"]).desired()
+    desired = harness.agent(instance["id"]).desired()
     assert {entry["name"] for entry in desired["databases"]} == {"orders", "reports", "manual"}
     [user] = desired["users"]
     assert (user["name"], user["password"], user["databases"]) == ("app", "second", ["reports"])
 
-    shrunk = site.change(template(**changes | {"size": 1}))
+    shrunk = harness.change(template(**changes | {"size": 1}))
     assert "cannot shrink" in shrunk["stack_status_reason"]
-    assert site.stack("DELETE", site.path()).status == 204
-    site.finish()
-    assert call_service(site, "GET", INSTANCES)["instances"] == []
+    assert harness.stack("DELETE", harness.path()).status == 204
+    harness.finish()
+    assert call_service(harness, "GET", INSTANCES)["instances"] == []
 
 
-def test_rollback_keeps_a_larger_volume_and_all_databases(site: DatabaseSite) -> None:
-    path = f"{INSTANCES}/{completed_ids(site, site.make(template()))['db']}"
-    call_service(site, "POST", f"{path}/databases", {"databases": [{"name": "manual"}]})
+def test_rollback_keeps_a_larger_volume_and_all_databases(harness: DatabaseHarness) -> None:
+    path = f"{INSTANCES}/{completed_ids(harness, harness.create(template()))['db']}"
+    call_service(harness, "POST", f"{path}/databases", {"databases": [{"name": "manual"}]})
     failing = template(
         size=2, flavor="f2", databases=[*PROPERTIES["databases"], {"name": "manual"}]
     )
     failing["resources"]["last"] = resource("OS::Heat::TestResource", "db", fail=True)
-    stack = site.change(failing, disable_rollback=False)
+    stack = harness.change(failing, disable_rollback=False)
     assert stack["stack_status"] == "ROLLBACK_COMPLETE", stack["stack_status_reason"]
-    instance = call_service(site, "GET", path)["instance"]
+    instance = call_service(harness, "GET", path)["instance"]
     assert (instance["flavor"]["id"], instance["volume"]["size"]) == ("1", 2)
-    assert {"name": "manual"} in call_service(site, "GET", f"{path}/databases")["databases"]
+    assert {"name": "manual"} in call_service(harness, "GET", f"{path}/databases")["databases"]
 
 
 @pytest.mark.long
-def test_failed_check_does_not_replace_the_instance(site: DatabaseSite) -> None:
-    instance_id = completed_ids(site, site.make(template()))["db"]
-    site.behaviour = lambda *_: {"healthy": False}
-    site.wait(5)
+def test_failed_check_does_not_replace_the_instance(harness: DatabaseHarness) -> None:
+    instance_id = completed_ids(harness, harness.create(template()))["db"]
+    harness.behaviour = lambda *_: {"healthy": False}
+    harness.wait(5)
     prefix = f"/database/v1.0/{PROJECTS['admin']}/instances/{instance_id}"
-    reply = site.call("POST", "/action", {"reset_status": {}}, who="admin", prefix=prefix)
+    reply = harness.call("POST", "/action", {"reset_status": {}}, who="admin", prefix=prefix)
     assert reply.status == 202, reply
-    assert run_action(site, "check") == "CHECK_FAILED"
-    site.behaviour = lambda _, desired: healthy_report(desired)
-    site.wait(15)
-    assert completed_ids(site, site.change(template()))["db"] == instance_id
+    assert run_action(harness, "check") == "CHECK_FAILED"
+    harness.behaviour = lambda _, desired: healthy_report(desired)
+    harness.wait(15)
+    assert completed_ids(harness, harness.change(template()))["db"] == instance_id
 
 
 @pytest.mark.parametrize(

@@ -64,7 +64,7 @@ def test_invalid_merge_strategies_are_rejected() -> None:
         merge_values("string", "append", "a", "b")
 
 
-def test_a_template_is_validated_without_values(site: OrchestrationHarness) -> None:
+def test_a_template_is_validated_without_values(harness: OrchestrationHarness) -> None:
     """Missing values pass any constraint, but a supplied value is checked."""
     word, size = {"get_param": "word"}, {"get_param": "size"}
     template = template_of(
@@ -81,9 +81,9 @@ def test_a_template_is_validated_without_values(site: OrchestrationHarness) -> N
         "constraints": [{"length": {"min": 8}}, {"allowed_pattern": "a+"}],
     }
     template["parameters"] = {"word": constrained_string, "size": {"type": "number"}}
-    assert site.stack("POST", "/validate", {"template": template}).status == 200
+    assert harness.stack("POST", "/validate", {"template": template}).status == 200
     body = {"template": template, "environment": {"parameter_defaults": {"word": "short"}}}
-    assert "out of range" in site.stack("POST", "/validate", body).body["error"]["message"]
+    assert "out of range" in harness.stack("POST", "/validate", body).body["error"]["message"]
     image = {"Fn::FindInMap": ["Images", {"Ref": "Kind"}, "Id"]}
     cfn_template = {
         "Parameters": {"Kind": {"Type": "String", "MinLength": "1"}},
@@ -97,14 +97,16 @@ def test_a_template_is_validated_without_values(site: OrchestrationHarness) -> N
             }
         },
     }
-    assert site.stack("POST", "/validate", {"template": cfn_template}).status == 200
+    assert harness.stack("POST", "/validate", {"template": cfn_template}).status == 200
 
 
-def test_resource_with_false_condition_resolves_to_null(site: OrchestrationHarness) -> None:
+def test_resource_with_false_condition_resolves_to_null(harness: OrchestrationHarness) -> None:
     dependent = heat_test_resource(value={"list_join": ["-", ["a", {"get_resource": "off"}]]})
     outputs = {"all": [{"get_attr": ["asks", "output"]}, {"get_attr": ["off", "output"]}]}
-    site.make(template_of(outputs, off=heat_test_resource() | {"condition": False}, asks=dependent))
-    assert site.told() == {"all": ["a-", None]}
+    harness.create(
+        template_of(outputs, off=heat_test_resource() | {"condition": False}, asks=dependent)
+    )
+    assert harness.outputs() == {"all": ["a-", None]}
 
 
 def constrained_template(kind: str, **more: Any) -> dict[str, Any]:
@@ -130,32 +132,32 @@ def constrained_template(kind: str, **more: Any) -> dict[str, Any]:
     ],
 )
 def test_custom_constraint_looks_up_the_value(
-    site: OrchestrationHarness, kind: str, good: str, bad: str
+    harness: OrchestrationHarness, kind: str, good: str, bad: str
 ) -> None:
     """The lookup happens before any resource is created or updated."""
     body = {"stack_name": "one", "template": constrained_template(kind), "parameters": {"p": bad}}
     assert (
-        site.make(constrained_template(kind), parameters={"p": good})["stack_status"]
+        harness.create(constrained_template(kind), parameters={"p": good})["stack_status"]
         == "CREATE_COMPLETE"
     )
-    for method, path in (("POST", "/validate"), ("POST", "/stacks"), ("PUT", site.path())):
-        reply = site.stack(method, path, body)
+    for method, path in (("POST", "/validate"), ("POST", "/stacks"), ("PUT", harness.path())):
+        reply = harness.stack(method, path, body)
         assert reply.status == 400
         assert kind in reply.body["error"]["message"]
 
 
-def test_default_is_checked_only_when_used(site: OrchestrationHarness) -> None:
+def test_default_is_checked_only_when_used(harness: OrchestrationHarness) -> None:
     """Validation skips it, nested stacks check it, and a hidden value is not revealed."""
     inner = constrained_template("nova.flavor", default="secret-size", hidden=True)
-    assert site.stack("POST", "/validate", {"template": inner}).status == 200
-    stack = site.make(template_of(one={"type": "i.yaml"}), files={"i.yaml": json.dumps(inner)})
+    assert harness.stack("POST", "/validate", {"template": inner}).status == 200
+    stack = harness.create(template_of(one={"type": "i.yaml"}), files={"i.yaml": json.dumps(inner)})
     assert stack["stack_status_reason"].endswith("it does not validate nova.flavor")
 
 
-def test_quantum_type_names_are_aliases_of_neutron(site: OrchestrationHarness) -> None:
+def test_quantum_type_names_are_aliases_of_neutron(harness: OrchestrationHarness) -> None:
     """A registry entry for the Neutron name also applies to the Quantum name."""
     template = template_of(net=resource("OS::Quantum::Net"), port=resource("OS::Quantum::Port"))
     registry = {"OS::Neutron::Port": "OS::Heat::None"}
-    stack = site.make(template, environment={"resource_registry": registry})
+    stack = harness.create(template, environment={"resource_registry": registry})
     assert stack["stack_status"] == "CREATE_COMPLETE"
-    assert site.resources()["net"]["resource_type"] == "OS::Quantum::Net"
+    assert harness.resources()["net"]["resource_type"] == "OS::Quantum::Net"

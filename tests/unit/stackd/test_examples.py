@@ -14,20 +14,20 @@ from tests.support.orchestration_harness import (
 )
 
 
-def test_a_resource_may_have_the_name_of_a_parameter(site: OrchestrationHarness) -> None:
+def test_a_resource_may_have_the_name_of_a_parameter(harness: OrchestrationHarness) -> None:
     """A reference to the resource still creates a dependency."""
     net = resource("OS::Neutron::Net", name={"get_param": "net"})
     dependent = heat_test_resource(value={"get_resource": "net"})
     outputs = {"id": {"get_attr": ["asks", "output"]}, "name": {"get_attr": ["net", "name"]}}
     template: dict[str, Any] = template_of(outputs, asks=dependent, net=net)
     template["parameters"] = {"net": {"type": "string", "default": "inner"}}
-    stack = site.make(template)
+    stack = harness.create(template)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    net_id = site.resources()["net"]["physical_resource_id"]
-    assert site.told() == {"id": net_id, "name": "inner"}
+    net_id = harness.resources()["net"]["physical_resource_id"]
+    assert harness.outputs() == {"id": net_id, "name": "inner"}
 
 
-def test_group_exposes_member_attribute_paths(site: OrchestrationHarness) -> None:
+def test_group_exposes_member_attribute_paths(harness: OrchestrationHarness) -> None:
     """All attribute forms work, and the reference of a random string is its value."""
     member = heat_test_resource(attributes={"networks": {"inner": ["10.0.0.%index%"]}})
     sizes = {"min_size": 2, "max_size": 3, "desired_capacity": 2}
@@ -42,7 +42,7 @@ def test_group_exposes_member_attribute_paths(site: OrchestrationHarness) -> Non
         "ids": {"get_attr": ["texts", "refs"]},
         "texts": {"get_attr": ["texts", "value"]},
     }
-    site.make(
+    harness.create(
         template_of(
             outputs,
             group=resource("OS::Heat::ResourceGroup", count=2, resource_def=member),
@@ -52,7 +52,7 @@ def test_group_exposes_member_attribute_paths(site: OrchestrationHarness) -> Non
             ),
         )
     )
-    values, addresses = site.told(), ["10.0.0.0", "10.0.0.1"]
+    values, addresses = harness.outputs(), ["10.0.0.0", "10.0.0.1"]
     by_name = dict(zip("01", addresses, strict=True))
     assert values.pop("ids") == values.pop("texts") != [None]
     assert values == {
@@ -65,7 +65,7 @@ def test_group_exposes_member_attribute_paths(site: OrchestrationHarness) -> Non
     }
 
 
-def test_removal_policies_remove_members_permanently(site: OrchestrationHarness) -> None:
+def test_removal_policies_remove_members_permanently(harness: OrchestrationHarness) -> None:
     """Members are selected by name or reference, and their names are not reused."""
 
     def template(*names: Any, mode: str = "append") -> dict[str, Any]:
@@ -78,18 +78,18 @@ def test_removal_policies_remove_members_permanently(site: OrchestrationHarness)
         return template_of(outputs, group=resource("OS::Heat::ResourceGroup", **properties))
 
     def update_and_list_members(*names: Any, **more: Any) -> list[str]:
-        site.change(template(*names, **more))
-        return sorted(site.told()["refs_map"])
+        harness.change(template(*names, **more))
+        return sorted(harness.outputs()["refs_map"])
 
-    site.make(template())
-    second = site.told()["refs_map"]["1"]
+    harness.create(template())
+    second = harness.outputs()["refs_map"]["1"]
     assert update_and_list_members(0) == ["1", "2"]
     assert update_and_list_members(second) == ["2", "3"]
-    assert site.told()["removed_rsrc_list"] == ["0", "1"]
+    assert harness.outputs()["removed_rsrc_list"] == ["0", "1"]
     assert update_and_list_members("0", mode="update") == ["1", "2"]
 
 
-def test_instance_group_size_follows_template(site: OrchestrationHarness) -> None:
+def test_instance_group_size_follows_template(harness: OrchestrationHarness) -> None:
     """Each instance uses the launch configuration and gets its `cfn-init` metadata."""
 
     def template(size: int) -> dict[str, Any]:
@@ -102,29 +102,31 @@ def test_instance_group_size_follows_template(site: OrchestrationHarness) -> Non
             group=resource("OS::Heat::InstanceGroup", **group, Size=size),
         )
 
-    site.make(template(1))
-    stack = site.change(template(2))
+    harness.create(template(1))
+    stack = harness.change(template(2))
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    servers = site.call("GET", "/servers/detail").body["servers"]
+    servers = harness.call("GET", "/servers/detail").body["servers"]
     addresses = {entry["addr"] for server in servers for entry in server["addresses"]["private"]}
-    assert set(site.told()["addresses"].split(",")) == addresses
+    assert set(harness.outputs()["addresses"].split(",")) == addresses
     assert len(addresses) == 2
-    text = base64.b64decode(site.show(servers[0]["id"])["OS-EXT-SRV-ATTR:user_data"]).decode()
+    text = base64.b64decode(harness.show(servers[0]["id"])["OS-EXT-SRV-ATTR:user_data"]).decode()
     assert "cfn-init-data" in text
     assert "#!/bin/sh\ncfn-init" in text
 
 
-def test_outputs_include_addresses_added_after_server_creation(site: OrchestrationHarness) -> None:
+def test_outputs_include_addresses_added_after_server_creation(
+    harness: OrchestrationHarness,
+) -> None:
     """The floating IP is associated when the server is already running."""
     external = {"name": "outer", "router:external": True}
-    response = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
+    response = harness.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
     external_id = response.body["network"]["id"]
     subnet = {"network_id": external_id, "ip_version": 4, "cidr": "192.0.2.0/24"}
-    site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
+    harness.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     inside = {"get_resource": "inside"}
     interface = {"router": {"get_resource": "router"}, "subnet": {"get_resource": "subnet"}}
     port = {"get_attr": ["server", "addresses", inside, 0, "port"]}
-    site.make(
+    harness.create(
         template_of(
             {"all": {"get_attr": ["server", "networks", inside]}},
             inside=resource("OS::Neutron::Net"),
@@ -137,10 +139,13 @@ def test_outputs_include_addresses_added_after_server_creation(site: Orchestrati
             address=resource("OS::Neutron::FloatingIP", floating_network=external_id, port_id=port),
         )
     )
-    assert [address.rpartition(".")[0] for address in site.told()["all"]] == ["10.9.0", "192.0.2"]
+    assert [address.rpartition(".")[0] for address in harness.outputs()["all"]] == [
+        "10.9.0",
+        "192.0.2",
+    ]
 
 
-def test_subnet_takes_its_range_from_a_pool(site: OrchestrationHarness) -> None:
+def test_subnet_takes_its_range_from_a_pool(harness: OrchestrationHarness) -> None:
     """The pool can grow, and a shared pool requires an administrator."""
 
     def template(*prefixes: str, **more: Any) -> dict[str, Any]:
@@ -153,59 +158,61 @@ def test_subnet_takes_its_range_from_a_pool(site: OrchestrationHarness) -> None:
             subnet=resource("OS::Neutron::Subnet", prefixlen=24, **references),
         )
 
-    site.make(template("10.40.0.0/16"))
-    assert site.told() == {"range": "10.40.0.0/24"}
-    stack = site.change(template("10.40.0.0/16", "10.41.0.0/16"))
+    harness.create(template("10.40.0.0/16"))
+    assert harness.outputs() == {"range": "10.40.0.0/24"}
+    stack = harness.change(template("10.40.0.0/16", "10.41.0.0/16"))
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    stack = site.make(template("10.42.0.0/16", shared=True), "two")
+    stack = harness.create(template("10.42.0.0/16", shared=True), "two")
     assert "only an administrator" in stack["stack_status_reason"]
 
 
-def test_delay_waits_on_create_only(site: OrchestrationHarness) -> None:
-    started_us = site.env.wall_us()
-    site.make(template_of(delay=resource("OS::Heat::Delay", min_wait=100, max_jitter=10)))
-    assert site.env.wall_us() - started_us >= 100_000_000
-    site.stack("DELETE", site.path())
-    site.look()
-    assert site.show_stack()["stack_status"] == "DELETE_COMPLETE"
+def test_delay_waits_on_create_only(harness: OrchestrationHarness) -> None:
+    started_us = harness.env.wall_us()
+    harness.create(template_of(delay=resource("OS::Heat::Delay", min_wait=100, max_jitter=10)))
+    assert harness.env.wall_us() - started_us >= 100_000_000
+    harness.stack("DELETE", harness.path())
+    harness.reconcile()
+    assert harness.show_stack()["stack_status"] == "DELETE_COMPLETE"
 
 
 def test_update_wait_condition_handle_is_replaced_on_each_update(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
     """The handle gets a new URL even if nothing else changed."""
     handle = resource("OS::Heat::UpdateWaitConditionHandle")
     template = template_of({"where": {"get_resource": "handle"}}, handle=handle)
-    site.make(template)
-    before = site.told()["where"]
+    harness.create(template)
+    before = harness.outputs()["where"]
     assert "/signal/" in before
-    assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
-    assert site.told()["where"] != before
+    assert harness.change(template)["stack_status"] == "UPDATE_COMPLETE"
+    assert harness.outputs()["where"] != before
 
 
 def test_instance_without_subnet_avoids_stack_networks(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
     """This mimics the default VPC. The Compute API alone could not choose a network."""
     subnet = resource("OS::Neutron::Subnet", network={"get_resource": "net"}, cidr="10.9.0.0/24")
     server = resource("AWS::EC2::Instance", ImageId=IMAGE, InstanceType="f1")
     server["depends_on"] = "subnet"
-    stack = site.make(template_of(net=resource("OS::Neutron::Net"), subnet=subnet, server=server))
+    stack = harness.create(
+        template_of(net=resource("OS::Neutron::Net"), subnet=subnet, server=server)
+    )
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    server_detail = site.show(site.resources()["server"]["physical_resource_id"])
+    server_detail = harness.show(harness.resources()["server"]["physical_resource_id"])
     assert list(server_detail["addresses"]) == ["private"]
 
 
 def test_ambiguous_default_vpc_error_lists_the_networks(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
     """The Compute API's error requests a "Network ID", which a template cannot supply."""
     net = resource("OS::Neutron::Net", name="other")
     subnet = resource("OS::Neutron::Subnet", network={"get_resource": "net"}, cidr="10.9.0.0/24")
-    site.make(template_of(net=net, subnet=subnet))
-    other = site.resources()["net"]["physical_resource_id"]
-    assert site.stack("DELETE", f"{site.path()}/abandon").status == 200
+    harness.create(template_of(net=net, subnet=subnet))
+    other = harness.resources()["net"]["physical_resource_id"]
+    assert harness.stack("DELETE", f"{harness.path()}/abandon").status == 200
     server = resource("AWS::EC2::Instance", ImageId=IMAGE, InstanceType="f1")
-    reason = site.make(template_of(server=server))["stack_status_reason"]
-    assert site.call("DELETE", f"/networks/{other}", prefix="/network/v2.0").status == 204
+    reason = harness.create(template_of(server=server))["stack_status_reason"]
+    assert harness.call("DELETE", f"/networks/{other}", prefix="/network/v2.0").status == 204
     assert reason.endswith("several networks could be the default VPC: other, private")

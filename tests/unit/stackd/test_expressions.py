@@ -21,7 +21,7 @@ def yaql(expression: str, data: Any = None) -> dict[str, Any]:
     return {"yaql": {"expression": expression, "data": data}}
 
 
-def test_expressions_in_properties_conditions_and_outputs(site: OrchestrationHarness) -> None:
+def test_expressions_in_properties_conditions_and_outputs(harness: OrchestrationHarness) -> None:
     """Unresolved data works too, and this process never imports the yaql library."""
     reference = {"get_attr": ["a", "output"]}
     template = template_of(
@@ -30,17 +30,19 @@ def test_expressions_in_properties_conditions_and_outputs(site: OrchestrationHar
         b=heat_test_resource(value=yaql("$.data.one * 2", {"one": reference})),
         c=heat_test_resource() | {"condition": yaql("$.data.max() > 3", [1, 3])},
     )
-    site.make(template)
-    assert site.told() == {"both": ["X", "XX"]}
-    assert site.resources().keys() == {"a", "b"}
+    harness.create(template)
+    assert harness.outputs() == {"both": ["X", "XX"]}
+    assert harness.resources().keys() == {"a", "b"}
     assert "yaql" not in sys.modules
 
 
-def test_invalid_expression_is_rejected_before_its_data_exists(site: OrchestrationHarness) -> None:
+def test_invalid_expression_is_rejected_before_its_data_exists(
+    harness: OrchestrationHarness,
+) -> None:
     template = template_of(
         a=heat_test_resource(), b=heat_test_resource(value=yaql("$.data.(", {"get_resource": "a"}))
     )
-    reply = site.stack("POST", "/validate", {"template": template})
+    reply = harness.stack("POST", "/validate", {"template": template})
     assert "resources.b.properties.value.yaql: Bad expression" in reply.body["error"]["message"]
 
 
@@ -104,12 +106,12 @@ def test_string_escapes_are_supported() -> None:
 
 @pytest.mark.parametrize(("kind", "value"), [("string", "sekrit"), ("json", {"a": ["sekrit"]})])
 def test_expression_error_does_not_reveal_hidden_values(
-    site: OrchestrationHarness, kind: str, value: Any
+    harness: OrchestrationHarness, kind: str, value: Any
 ) -> None:
     """Readers can see output errors, so even parts of a value must stay hidden."""
     word = {"get_param": ["word", "a", 0] if kind == "json" else "word"}
     template = template_of({"number": yaql("int($.data)", word)})
     template["parameters"] = {"word": {"type": kind, "hidden": True}}
-    (output,) = site.make(template, parameters={"word": value})["outputs"]
+    (output,) = harness.create(template, parameters={"word": value})["outputs"]
     assert "hidden parameter word" in output["output_error"]
     assert "sekrit" not in str(output)

@@ -144,39 +144,41 @@ def test_the_templates_use_every_function_and_pseudo_parameter() -> None:
         assert names <= set(re.findall(r'"([\w:]+)"', json.dumps(load_document(text))))
 
 
-def export_values(site: OrchestrationHarness) -> None:
+def export_values(harness: OrchestrationHarness) -> None:
     outputs = {
         name: {"Value": "exported", "Export": {"Name": name}} for name in ("shared", "other")
     }
-    site.make({"Resources": {"None": {"Type": "OS::Heat::None"}}, "Outputs": outputs}, "base")
+    harness.create({"Resources": {"None": {"Type": "OS::Heat::None"}}, "Outputs": outputs}, "base")
 
 
-def test_cloudformation_functions_in_validate_create_and_update(site: OrchestrationHarness) -> None:
+def test_cloudformation_functions_in_validate_create_and_update(
+    harness: OrchestrationHarness,
+) -> None:
     for action in ("ValidateTemplate", "GetTemplateSummary"):
-        assert site.aws(action, TemplateBody=AMAZON).get("Error") is None
-    export_values(site)
+        assert harness.aws(action, TemplateBody=AMAZON).get("Error") is None
+    export_values(harness)
     for word, change_type in (("a", "CREATE"), ("b", ""), ("a", "UPDATE")):
         parameters = [{"ParameterKey": "Word", "ParameterValue": word}]
         request: dict[str, Any] = {"TemplateBody": AMAZON, "Parameters": parameters}
         if change_type:
             names = {"StackName": "one", "ChangeSetName": change_type}
-            reply = site.aws("CreateChangeSet", ChangeSetType=change_type, **names, **request)
+            reply = harness.aws("CreateChangeSet", ChangeSetType=change_type, **names, **request)
             assert reply.get("Error") is None
-            assert site.aws("ExecuteChangeSet", **names).get("Error") is None
+            assert harness.aws("ExecuteChangeSet", **names).get("Error") is None
         else:
-            assert site.aws("UpdateStack", StackName="one", **request).get("Error") is None
-        site.finish()
-        check_amazon_stack(site, word)
-    assert site.delete() == "DELETE_COMPLETE"
+            assert harness.aws("UpdateStack", StackName="one", **request).get("Error") is None
+        harness.finish()
+        check_amazon_stack(harness, word)
+    assert harness.delete() == "DELETE_COMPLETE"
 
 
-def check_amazon_stack(site: OrchestrationHarness, word: str) -> None:
-    (stack,) = site.aws("DescribeStacks", StackName="one")["Stacks"]
+def check_amazon_stack(harness: OrchestrationHarness, word: str) -> None:
+    (stack,) = harness.aws("DescribeStacks", StackName="one")["Stacks"]
     assert stack["StackStatus"] in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}, stack[
         "StackStatusReason"
     ]
-    is_a, region = word == "a", site.stackd.region
-    assert site.told()["Values"] == {
+    is_a, region = word == "a", harness.stackd.region
+    assert harness.outputs()["Values"] == {
         "pseudo": [PROJECTS["demo"], [], "aws", region, stack["StackId"], "one", "amazonaws.com"],
         "base64": "YQ==" if is_a else "Yg==",
         "cidr": ["10.0.0.0/24", "10.0.1.0/24"],
@@ -195,25 +197,25 @@ def check_amazon_stack(site: OrchestrationHarness, word: str) -> None:
         "facade": [None],
     }
     outputs = {output["OutputKey"] for output in stack["Outputs"]}
-    exports = {export["Name"] for export in site.aws("ListExports")["Exports"]}
+    exports = {export["Name"] for export in harness.aws("ListExports")["Exports"]}
     assert ("Optional" in outputs, "optional" in exports) == (is_a, is_a)
-    queue = site.aws("DescribeStackResource", StackName="one", LogicalResourceId="Optional")
+    queue = harness.aws("DescribeStackResource", StackName="one", LogicalResourceId="Optional")
     detail = queue["StackResourceDetail"]
     assert json.loads(detail["Metadata"]) == ({"note": "a"} if is_a else {})
-    record = site.queues.queue(PROJECTS["demo"], detail["PhysicalResourceId"].rpartition("/")[2])
+    record = harness.queues.queue(PROJECTS["demo"], detail["PhysicalResourceId"].rpartition("/")[2])
     assert (record.delay_s, "word" in record.tags) == (7 if is_a else 0, is_a)
 
 
-def test_hot_functions_in_validate_create_and_update(site: OrchestrationHarness) -> None:
+def test_hot_functions_in_validate_create_and_update(harness: OrchestrationHarness) -> None:
     files = {"note.txt": "note"}
-    assert site.stack("POST", "/validate", {"template": HOT, "files": files}).status == 200
-    for word, deploy in (("a", site.make), ("b", site.change)):
+    assert harness.stack("POST", "/validate", {"template": HOT, "files": files}).status == 200
+    for word, deploy in (("a", harness.create), ("b", harness.change)):
         stack = deploy(HOT, files=files, parameters={"word": word})
         assert stack["stack_status"].endswith("_COMPLETE"), stack["stack_status_reason"]
-        outputs, is_a = site.told(), word == "a"
+        outputs, is_a = harness.outputs(), word == "a"
         assert outputs.pop("values") == {
             "pseudo": [PROJECTS["demo"], stack["id"], "one"],
-            "reference": site.resources()["source"]["physical_resource_id"],
+            "reference": harness.resources()["source"]["physical_resource_id"],
             "attribute": word,
             "file": "note",
             "facade": [None],
@@ -237,10 +239,10 @@ def test_hot_functions_in_validate_create_and_update(site: OrchestrationHarness)
         }
 
 
-def test_functions_in_a_nested_cloudformation_stack(site: OrchestrationHarness) -> None:
+def test_functions_in_a_nested_cloudformation_stack(harness: OrchestrationHarness) -> None:
     values = [{"Ref": "AWS::Region"}, {"Ref": "Word"}, {"Fn::ResourceFacade": "Metadata"}]
     values.append({"Fn::ImportValue": "shared"})
-    export_values(site)
+    export_values(harness)
     inner = {
         "Parameters": {"Word": {"Type": "String", "Default": "default"}},
         "Resources": {"Value": {"Type": "OS::Heat::Value", "Properties": {"value": values}}},
@@ -252,8 +254,8 @@ def test_functions_in_a_nested_cloudformation_stack(site: OrchestrationHarness) 
         "Resources": {"Inner": nested},
         "Outputs": {"Value": {"Value": {"Fn::GetAtt": "Inner.Outputs.Value"}}},
     }
-    site.make(outer, files={"inner.yaml": json.dumps(inner)})
-    assert site.told() == {"Value": [site.stackd.region, "default", {"a": 1}, "exported"]}
-    assert len(site.aws("ListImports", ExportName="shared")["Imports"]) == 1
-    assert "not imported" in site.aws("ListImports", ExportName="other")["Error"]["Message"]
-    assert site.delete() == "DELETE_COMPLETE"
+    harness.create(outer, files={"inner.yaml": json.dumps(inner)})
+    assert harness.outputs() == {"Value": [harness.stackd.region, "default", {"a": 1}, "exported"]}
+    assert len(harness.aws("ListImports", ExportName="shared")["Imports"]) == 1
+    assert "not imported" in harness.aws("ListImports", ExportName="other")["Error"]["Message"]
+    assert harness.delete() == "DELETE_COMPLETE"

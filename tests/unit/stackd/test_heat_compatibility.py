@@ -21,22 +21,22 @@ FILES = {"part.yaml": json.dumps(template_of(disk=DISK))}
 
 
 def adopt(
-    site: OrchestrationHarness, template: dict[str, Any], resources: dict[str, Any]
+    harness: OrchestrationHarness, template: dict[str, Any], resources: dict[str, Any]
 ) -> dict[str, Any]:
     data = json.dumps({"template": template, "resources": resources})
     body = {"stack_name": "one", "files": FILES, "adopt_stack_data": data}
-    assert site.stack("POST", "/stacks", body).status == 201
-    return site.made()
+    assert harness.stack("POST", "/stacks", body).status == 201
+    return harness.wait_for_stack()
 
 
-def test_nested_stack_is_adopted_from_heats_format(site: OrchestrationHarness) -> None:
+def test_nested_stack_is_adopted_from_heats_format(harness: OrchestrationHarness) -> None:
     body = {"volume": {"size": 1}}
-    volume_id = site.call("POST", "/volumes", body, prefix="/volume/v3").body["volume"]["id"]
-    site.run_until_idle()
+    volume_id = harness.call("POST", "/volumes", body, prefix="/volume/v3").body["volume"]["id"]
+    harness.run_until_idle()
     nested = {"name": "part", "resources": {"disk": {"resource_id": volume_id}}}
-    stack = adopt(site, template_of(part=resource("part.yaml")), {"part": nested})
-    assert (stack["stack_status"], volume_ids(site)) == ("ADOPT_COMPLETE", {volume_id})
-    assert (site.delete(), volume_ids(site)) == ("DELETE_COMPLETE", set())
+    stack = adopt(harness, template_of(part=resource("part.yaml")), {"part": nested})
+    assert (stack["stack_status"], volume_ids(harness)) == ("ADOPT_COMPLETE", {volume_id})
+    assert (harness.delete(), volume_ids(harness)) == ("DELETE_COMPLETE", set())
 
 
 @pytest.mark.parametrize(
@@ -50,14 +50,14 @@ def test_nested_stack_is_adopted_from_heats_format(site: OrchestrationHarness) -
     ],
 )
 def test_adoption_never_creates_a_missing_resource(
-    site: OrchestrationHarness, definition: dict[str, Any], resources: dict[str, Any]
+    harness: OrchestrationHarness, definition: dict[str, Any], resources: dict[str, Any]
 ) -> None:
-    stack = adopt(site, template_of(it=definition), resources)
-    assert (stack["stack_status"], volume_ids(site)) == ("ADOPT_FAILED", set())
+    stack = adopt(harness, template_of(it=definition), resources)
+    assert (stack["stack_status"], volume_ids(harness)) == ("ADOPT_FAILED", set())
 
 
 @pytest.mark.parametrize("body", [b"null", b""])
-def test_signal_without_data_scales_a_group(site: OrchestrationHarness, body: bytes) -> None:
+def test_signal_without_data_scales_a_group(harness: OrchestrationHarness, body: bytes) -> None:
     group = resource(
         "OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=heat_test_resource()
     )
@@ -67,58 +67,63 @@ def test_signal_without_data_scales_a_group(site: OrchestrationHarness, body: by
         scaling_adjustment=1,
         auto_scaling_group_id={"get_resource": "group"},
     )
-    site.make(template_of(group=group, grow=policy))
-    path, prefix = f"{site.path()}/resources/grow/signal", f"/orchestration/v1/{PROJECTS['demo']}"
-    assert site.call("POST", path, raw=body, prefix=prefix).status == 200
-    site.finish()
-    assert site.resources()["group"]["attributes"]["current_size"] == 2
+    harness.create(template_of(group=group, grow=policy))
+    path, prefix = (
+        f"{harness.path()}/resources/grow/signal",
+        f"/orchestration/v1/{PROJECTS['demo']}",
+    )
+    assert harness.call("POST", path, raw=body, prefix=prefix).status == 200
+    harness.finish()
+    assert harness.resources()["group"]["attributes"]["current_size"] == 2
 
 
-def test_patch_unsets_a_parameter_that_the_template_dropped(site: OrchestrationHarness) -> None:
+def test_patch_unsets_a_parameter_that_the_template_dropped(harness: OrchestrationHarness) -> None:
     def template(*names: str) -> dict[str, Any]:
         return {**template_of(), "parameters": {name: {"type": "string"} for name in names}}
 
-    site.make(template("kept", "dropped"), parameters={"kept": "a", "dropped": "b"})
+    harness.create(template("kept", "dropped"), parameters={"kept": "a", "dropped": "b"})
     explicit = {"template": template("kept"), "parameters": {"dropped": "c"}}
-    assert site.stack("PATCH", site.path(), explicit).status == 400
-    assert site.stack("PATCH", site.path(), {"template": template("kept")}).status == 202
-    parameters = site.made()["parameters"]
+    assert harness.stack("PATCH", harness.path(), explicit).status == 400
+    assert harness.stack("PATCH", harness.path(), {"template": template("kept")}).status == 202
+    parameters = harness.wait_for_stack()["parameters"]
     assert (parameters["kept"], "dropped" in parameters) == ("a", False)
 
 
 def test_administrator_addresses_another_projects_stack_by_name_and_id(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
-    site.make(template_of(a=heat_test_resource()))
-    assert site.stack("GET", site.path(), who="other").status == 404
-    assert site.stack("GET", site.path(), who="admin").status == 200
+    harness.create(template_of(a=heat_test_resource()))
+    assert harness.stack("GET", harness.path(), who="other").status == 404
+    assert harness.stack("GET", harness.path(), who="admin").status == 200
     body = {"template": template_of(a=heat_test_resource(value="b"))}
-    assert site.stack("PUT", site.path(), body, who="admin").status == 202
-    assert site.made()["stack_status"] == "UPDATE_COMPLETE"
+    assert harness.stack("PUT", harness.path(), body, who="admin").status == 202
+    assert harness.wait_for_stack()["stack_status"] == "UPDATE_COMPLETE"
     # Administrator rights do not carry over to another project's stack.
-    assert not site.row()["definition"]["admins"]
+    assert not harness.row()["definition"]["admins"]
 
 
-def test_restricted_resource_keeps_its_status(site: OrchestrationHarness) -> None:
+def test_restricted_resource_keeps_its_status(harness: OrchestrationHarness) -> None:
     restrictions = {"resource_registry": {"resources": {"a": {"restricted_actions": "replace"}}}}
-    site.make(template_of(a=heat_test_resource()), environment=restrictions)
-    stack = site.change(
+    harness.create(template_of(a=heat_test_resource()), environment=restrictions)
+    stack = harness.change(
         template_of(a=heat_test_resource(update_replace=True)), environment=restrictions
     )
     assert stack["stack_status"] == "UPDATE_FAILED"
-    assert site.resources()["a"]["resource_status"] == "CREATE_COMPLETE"
+    assert harness.resources()["a"]["resource_status"] == "CREATE_COMPLETE"
 
 
-def test_nested_resources_name_their_parent(site: OrchestrationHarness) -> None:
+def test_nested_resources_name_their_parent(harness: OrchestrationHarness) -> None:
     request: dict[str, Any] = {
         "files": {"part.yaml": json.dumps(template_of(leaf=heat_test_resource()))},
         "environment": {"resource_registry": {"My::Old": "part.yaml", "My::New": "part.yaml"}},
     }
-    site.make(template_of(part=resource("My::Old")), **request)
-    site.change(template_of(part=resource("My::New")), **request)
-    part, leaf = site.stack("GET", f"{site.path()}/resources?nested_depth=1").body["resources"]
+    harness.create(template_of(part=resource("My::Old")), **request)
+    harness.change(template_of(part=resource("My::New")), **request)
+    part, leaf = harness.stack("GET", f"{harness.path()}/resources?nested_depth=1").body[
+        "resources"
+    ]
     assert (part["resource_type"], "parent_resource" in part) == ("My::New", False)
     nested = "/stacks/{0}/{0}".format(part["physical_resource_id"])
-    detail = site.stack("GET", f"{nested}/resources/leaf").body["resource"]
+    detail = harness.stack("GET", f"{nested}/resources/leaf").body["resource"]
     assert leaf["parent_resource"] == detail["parent_resource"] == "part"
-    assert site.stack("DELETE", nested).status == 409
+    assert harness.stack("DELETE", nested).status == 409

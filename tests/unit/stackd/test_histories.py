@@ -42,59 +42,59 @@ def random_template(rng: random.Random) -> dict[str, Any]:
     return template_of(**definitions)
 
 
-def send_random_request(site: OrchestrationHarness, rng: random.Random) -> dict[str, Any] | None:
+def send_random_request(harness: OrchestrationHarness, rng: random.Random) -> dict[str, Any] | None:
     """Send a random request, and return the new template if an update was accepted."""
     roll = rng.random()
     if roll < 0.4:
         template = random_template(rng)
         body = {"template": template, "disable_rollback": rng.random() < 0.5}
-        return template if site.stack("PUT", site.path(), body).status == 202 else None
+        return template if harness.stack("PUT", harness.path(), body).status == 202 else None
     if roll < 0.7:
-        site.stack("POST", f"{site.path()}/actions", {rng.choice(ACTIONS): None})
+        harness.stack("POST", f"{harness.path()}/actions", {rng.choice(ACTIONS): None})
     elif roll < 0.8:
-        path = f"{site.path()}/resources/{rng.choice(NAMES)}"
-        site.stack("PATCH", path, {"mark_unhealthy": rng.random() < 0.7})
+        path = f"{harness.path()}/resources/{rng.choice(NAMES)}"
+        harness.stack("PATCH", path, {"mark_unhealthy": rng.random() < 0.7})
     elif roll < 0.9:
-        site.stack("POST", f"{site.path()}/snapshots", {})
+        harness.stack("POST", f"{harness.path()}/snapshots", {})
     return None
 
 
-def run_some_passes(site: OrchestrationHarness, rng: random.Random) -> None:
+def run_some_passes(harness: OrchestrationHarness, rng: random.Random) -> None:
     """Run a few reconcile passes, possibly with a crash."""
-    site.steps.count, site.steps.die_at = 0, rng.choice([-1, rng.randint(1, 12)])
+    harness.steps.count, harness.steps.die_at = 0, rng.choice([-1, rng.randint(1, 12)])
     try:
         for _ in range(rng.randint(0, 3)):
-            site.look()
-            site.env.advance(rng.choice([0, 1, 6]))
+            harness.reconcile()
+            harness.env.advance(rng.choice([0, 1, 6]))
         if rng.random() < 0.5:
-            site.run_until_idle()
+            harness.run_until_idle()
     except (Killed, BaseExceptionGroup):
         pass
     finally:
-        site.steps.die_at = -1
+        harness.steps.die_at = -1
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_stack_converges_to_its_last_template(site: OrchestrationHarness, seed: int) -> None:
+def test_stack_converges_to_its_last_template(harness: OrchestrationHarness, seed: int) -> None:
     """A complete stack matches the template exactly, and any stack can be deleted."""
     rng = random.Random(seed)
     template = random_template(rng)
-    site.stack("POST", "/stacks", {"stack_name": "one", "template": template})
+    harness.stack("POST", "/stacks", {"stack_name": "one", "template": template})
     for _ in range(8):
-        run_some_passes(site, rng)
-        template = send_random_request(site, rng) or template
-    stack = site.made()
+        run_some_passes(harness, rng)
+        template = send_random_request(harness, rng) or template
+    stack = harness.wait_for_stack()
     if stack["stack_status"] in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}:
-        resource_rows = site.resources()
+        resource_rows = harness.resources()
         assert resource_rows.keys() == template["resources"].keys()
         for name, row in resource_rows.items():
             expected = template["resources"][name]["properties"].get("value")
             assert row["attributes"].get("output") == expected or row["resource_type"] != (
                 "OS::Heat::TestResource"
             )
-        volumes = site.call("GET", "/volumes/detail", prefix="/volume/v3").body["volumes"]
+        volumes = harness.call("GET", "/volumes/detail", prefix="/volume/v3").body["volumes"]
         assert len(volumes) == ("disk" in resource_rows)
     assert "IN_PROGRESS" not in stack["stack_status"]
-    assert site.delete() == "DELETE_COMPLETE"
+    assert harness.delete() == "DELETE_COMPLETE"
     for kind in ("volumes", "backups"):
-        assert site.call("GET", f"/{kind}", prefix="/volume/v3").body[kind] == []
+        assert harness.call("GET", f"/{kind}", prefix="/volume/v3").body[kind] == []

@@ -14,12 +14,12 @@ from tests.support.orchestration_harness import (
 )
 
 
-def clear_hook(site: OrchestrationHarness, path: str, hook: str) -> int:
+def clear_hook(harness: OrchestrationHarness, path: str, hook: str) -> int:
     """Clear a hook on resource `a` and return the response status."""
-    return site.stack("POST", f"{path}/resources/a/signal", {"unset_hook": hook}).status
+    return harness.stack("POST", f"{path}/resources/a/signal", {"unset_hook": hook}).status
 
 
-def test_pre_hooks_pause_the_resource(site: OrchestrationHarness) -> None:
+def test_pre_hooks_pause_the_resource(harness: OrchestrationHarness) -> None:
     """The hooks pause create, update and delete, while other resources proceed."""
     hooks = ["pre-create", "pre-update", "pre-delete"]
     options: dict[str, Any] = {
@@ -30,30 +30,32 @@ def test_pre_hooks_pause_the_resource(site: OrchestrationHarness) -> None:
         "template": template_of(a=heat_test_resource(), b=heat_test_resource()),
         **options,
     }
-    assert site.stack("POST", "/stacks", body).status == 201
-    site.look()
-    assert site.resources()["b"]["resource_status"] == "CREATE_COMPLETE"
-    assert site.resources()["a"]["resource_status"] == "INIT_COMPLETE"
-    events = site.stack("GET", f"{site.path()}/resources/a/events").body["events"]
+    assert harness.stack("POST", "/stacks", body).status == 201
+    harness.reconcile()
+    assert harness.resources()["b"]["resource_status"] == "CREATE_COMPLETE"
+    assert harness.resources()["a"]["resource_status"] == "INIT_COMPLETE"
+    events = harness.stack("GET", f"{harness.path()}/resources/a/events").body["events"]
     assert events[-1]["resource_status_reason"] == "CREATE paused until Hook pre-create is cleared"
-    assert clear_hook(site, site.path(), "pre-update") == 400
-    assert clear_hook(site, site.path(), "pre-create") == 200
-    assert site.made()["stack_status"] == "CREATE_COMPLETE"
+    assert clear_hook(harness, harness.path(), "pre-update") == 400
+    assert clear_hook(harness, harness.path(), "pre-create") == 200
+    assert harness.wait_for_stack()["stack_status"] == "CREATE_COMPLETE"
     changed = template_of(a=heat_test_resource(value="new"), b=heat_test_resource())
-    site.stack("PUT", site.path(), {"template": changed, **options})
-    site.look()
-    assert site.resources()["a"]["attributes"]["output"] == "test_string"
-    assert clear_hook(site, site.path(), "pre-update") == 200
-    assert site.made()["stack_status"] == "UPDATE_COMPLETE"
-    assert site.resources()["a"]["attributes"]["output"] == "new"
-    site.stack("DELETE", site.path())
-    site.look()
-    assert site.resources().keys() == {"a"}
-    assert clear_hook(site, site.path(), "pre-delete") == 200
-    assert site.made()["stack_status"] == "DELETE_COMPLETE"
+    harness.stack("PUT", harness.path(), {"template": changed, **options})
+    harness.reconcile()
+    assert harness.resources()["a"]["attributes"]["output"] == "test_string"
+    assert clear_hook(harness, harness.path(), "pre-update") == 200
+    assert harness.wait_for_stack()["stack_status"] == "UPDATE_COMPLETE"
+    assert harness.resources()["a"]["attributes"]["output"] == "new"
+    harness.stack("DELETE", harness.path())
+    harness.reconcile()
+    assert harness.resources().keys() == {"a"}
+    assert clear_hook(harness, harness.path(), "pre-delete") == 200
+    assert harness.wait_for_stack()["stack_status"] == "DELETE_COMPLETE"
 
 
-def test_nested_registry_entries_apply_only_to_the_nested_stack(site: OrchestrationHarness) -> None:
+def test_nested_registry_entries_apply_only_to_the_nested_stack(
+    harness: OrchestrationHarness,
+) -> None:
     """A resource with the same name in the parent stack is not affected."""
     inner = json.dumps(template_of(a=heat_test_resource()))
     nested_entries = {"inner": {"a": {"hooks": "pre-create"}}}
@@ -62,16 +64,16 @@ def test_nested_registry_entries_apply_only_to_the_nested_stack(site: Orchestrat
         "files": {"i.yaml": inner},
     }
     template = template_of(a=heat_test_resource(), inner={"type": "i.yaml"})
-    site.stack("POST", "/stacks", {"stack_name": "one", "template": template, **options})
-    site.look()
-    resource_rows = site.resources()
+    harness.stack("POST", "/stacks", {"stack_name": "one", "template": template, **options})
+    harness.reconcile()
+    resource_rows = harness.resources()
     assert resource_rows["a"]["resource_status"] == "CREATE_COMPLETE"
     nested_id = resource_rows["inner"]["physical_resource_id"]
-    assert clear_hook(site, f"/stacks/{nested_id}/{nested_id}", "pre-create") == 200
-    assert site.made()["stack_status"] == "CREATE_COMPLETE"
+    assert clear_hook(harness, f"/stacks/{nested_id}/{nested_id}", "pre-create") == 200
+    assert harness.wait_for_stack()["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_unknown_hooks_and_restricted_actions_are_rejected(site: OrchestrationHarness) -> None:
+def test_unknown_hooks_and_restricted_actions_are_rejected(harness: OrchestrationHarness) -> None:
     for settings in (
         {"hooks": "post-check"},
         {"restricted_actions": "delete"},
@@ -79,7 +81,7 @@ def test_unknown_hooks_and_restricted_actions_are_rejected(site: OrchestrationHa
     ):
         environment = {"resource_registry": {"resources": {"a": settings}}}
         body = {"stack_name": "one", "template": template_of(a=heat_test_resource())}
-        assert site.stack("POST", "/stacks", {**body, "environment": environment}).status == 400
+        assert harness.stack("POST", "/stacks", {**body, "environment": environment}).status == 400
 
 
 def environment_for_a(**settings: Any) -> dict[str, Any]:
@@ -87,7 +89,7 @@ def environment_for_a(**settings: Any) -> dict[str, Any]:
     return {"resource_registry": {"resources": {"a": settings}}}
 
 
-def test_post_hooks_pause_dependent_resources(site: OrchestrationHarness) -> None:
+def test_post_hooks_pause_dependent_resources(harness: OrchestrationHarness) -> None:
     """The hooks apply after create, update and delete, but not after a no-op update."""
 
     def body(value: str) -> dict[str, Any]:
@@ -99,58 +101,58 @@ def test_post_hooks_pause_dependent_resources(site: OrchestrationHarness) -> Non
         hooks = ["post-create", "post-update", "post-delete"]
         return {"template": template, "environment": environment_for_a(hooks=hooks)}
 
-    site.stack("POST", "/stacks", {"stack_name": "one", **body("old")})
-    site.look()
-    assert site.resources().keys() == {"z", "a"}
-    assert site.resources()["a"]["resource_status"] == "CREATE_COMPLETE"
-    assert clear_hook(site, site.path(), "post-create") == 200
-    assert site.made()["stack_status"] == "CREATE_COMPLETE"
-    assert site.change(**body("old"))["stack_status"] == "UPDATE_COMPLETE"
-    site.stack("PUT", site.path(), body("new"))
-    site.look()
-    assert site.resources()["a"]["attributes"]["output"] == "new"
-    assert site.show_stack()["stack_status"] == "UPDATE_IN_PROGRESS"
-    assert clear_hook(site, site.path(), "post-update") == 200
-    assert site.made()["stack_status"] == "UPDATE_COMPLETE"
-    site.stack("DELETE", site.path())
-    site.look()
-    assert site.resources().keys() == {"z", "a"}
-    assert clear_hook(site, site.path(), "post-delete") == 200
-    assert site.made()["stack_status"] == "DELETE_COMPLETE"
+    harness.stack("POST", "/stacks", {"stack_name": "one", **body("old")})
+    harness.reconcile()
+    assert harness.resources().keys() == {"z", "a"}
+    assert harness.resources()["a"]["resource_status"] == "CREATE_COMPLETE"
+    assert clear_hook(harness, harness.path(), "post-create") == 200
+    assert harness.wait_for_stack()["stack_status"] == "CREATE_COMPLETE"
+    assert harness.change(**body("old"))["stack_status"] == "UPDATE_COMPLETE"
+    harness.stack("PUT", harness.path(), body("new"))
+    harness.reconcile()
+    assert harness.resources()["a"]["attributes"]["output"] == "new"
+    assert harness.show_stack()["stack_status"] == "UPDATE_IN_PROGRESS"
+    assert clear_hook(harness, harness.path(), "post-update") == 200
+    assert harness.wait_for_stack()["stack_status"] == "UPDATE_COMPLETE"
+    harness.stack("DELETE", harness.path())
+    harness.reconcile()
+    assert harness.resources().keys() == {"z", "a"}
+    assert clear_hook(harness, harness.path(), "post-delete") == 200
+    assert harness.wait_for_stack()["stack_status"] == "DELETE_COMPLETE"
 
 
 @pytest.mark.parametrize(("action", "other"), [("update", "replace"), ("replace", "update")])
 def test_restricted_action_is_not_performed(
-    site: OrchestrationHarness, action: str, other: str
+    harness: OrchestrationHarness, action: str, other: str
 ) -> None:
     """The preview reports the restriction. Restricting the other action has no effect."""
-    site.make(
+    harness.create(
         template_of(a=heat_test_resource()),
         environment=environment_for_a(restricted_actions=action),
     )
     template = template_of(a=heat_test_resource(value="new", update_replace=action == "replace"))
     body = {"template": template, "environment": environment_for_a(restricted_actions=action)}
-    changes = site.stack("PUT", f"{site.path()}/preview", body).body["resource_changes"]
+    changes = harness.stack("PUT", f"{harness.path()}/preview", body).body["resource_changes"]
     assert changes[f"{action}d"][0]["restricted"] == action
-    assert f"{action} is restricted" in site.change(**body)["stack_status_reason"]
-    assert site.resources()["a"]["attributes"]["output"] == "test_string"
-    stack = site.change(template, environment=environment_for_a(restricted_actions=[other]))
+    assert f"{action} is restricted" in harness.change(**body)["stack_status_reason"]
+    assert harness.resources()["a"]["attributes"]["output"] == "test_string"
+    stack = harness.change(template, environment=environment_for_a(restricted_actions=[other]))
     assert stack["stack_status"] == "UPDATE_COMPLETE"
 
 
 def test_hook_blocks_deletion_only_until_the_stack_timeout(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
-    site.make(
+    harness.create(
         template_of(a=heat_test_resource()),
         environment=environment_for_a(hooks="pre-delete"),
         timeout_mins=1,
     )
     try:
-        assert site.delete() == "DELETE_FAILED"
-        assert "pre-delete" in site.row()["reason"]
+        assert harness.delete() == "DELETE_FAILED"
+        assert "pre-delete" in harness.row()["reason"]
     finally:
-        site.stack("DELETE", site.path())
-        site.look()
-        clear_hook(site, site.path(), "pre-delete")
-    assert site.made()["stack_status"] == "DELETE_COMPLETE"
+        harness.stack("DELETE", harness.path())
+        harness.reconcile()
+        clear_hook(harness, harness.path(), "pre-delete")
+    assert harness.wait_for_stack()["stack_status"] == "DELETE_COMPLETE"

@@ -46,16 +46,18 @@ def test_ordinary_aliases_and_merges_are_accepted() -> None:
 
 @pytest.mark.parametrize("text", ["[NaN]", "[1e999]", '["\\ud800"]', "[" * 100 + "]" * 100])
 def test_fn_select_rejects_values_the_database_cannot_store(
-    site: OrchestrationHarness, text: str
+    harness: OrchestrationHarness, text: str
 ) -> None:
     definition = resource("OS::Heat::None", value={"Fn::Select": [0, text]})
     template = template_of(it=definition) | {"heat_template_version": "2013-05-23"}
-    assert site.stack("POST", "/stacks", {"stack_name": "one", "template": template}).status == 400
+    assert (
+        harness.stack("POST", "/stacks", {"stack_name": "one", "template": template}).status == 400
+    )
 
 
-def test_merged_number_must_be_finite(site: OrchestrationHarness) -> None:
+def test_merged_number_must_be_finite(harness: OrchestrationHarness) -> None:
     text = "parameters: {n: 1.0e+308}\nparameter_merge_strategies: {n: merge}"
     template = template_of() | {"parameters": {"n": {"type": "number"}}}
     body: Any = {"files": {"a": text, "b": text}, "environment_files": ["a", "b"]}
     body |= {"stack_name": "one", "template": template}
-    assert site.stack("POST", "/stacks", body).status == 400
+    assert harness.stack("POST", "/stacks", body).status == 400

@@ -34,7 +34,7 @@ def test_only_own_and_public_images_are_values() -> None:
             substitute(by_name, "{{resolve:" + text + "}}")
 
 
-def test_update_that_keeps_the_image_keeps_the_instance(site: OrchestrationHarness) -> None:
+def test_update_that_keeps_the_image_keeps_the_instance(harness: OrchestrationHarness) -> None:
     def template(image: Any) -> str:
         parameter = {"Type": "AWS::SSM::Parameter::Value<AWS::EC2::Image::Id>"}
         vm = {"Type": "AWS::EC2::Instance", "Properties": {"ImageId": image, "InstanceType": "f1"}}
@@ -42,19 +42,19 @@ def test_update_that_keeps_the_image_keeps_the_instance(site: OrchestrationHarne
         return json.dumps({"Parameters": parameters, "Resources": {"Vm": vm}})
 
     request = {"StackName": "one", "TemplateBody": template({"Ref": "Ami"})}
-    assert "Error" not in site.aws("ValidateTemplate", TemplateBody=request["TemplateBody"])
-    assert "Unable to fetch" in site.aws("CreateStack", **request)["Error"]["Message"]
-    site.images.change(IMAGE, properties={"ssm_parameter": "/aws/service/"})
+    assert "Error" not in harness.aws("ValidateTemplate", TemplateBody=request["TemplateBody"])
+    assert "Unable to fetch" in harness.aws("CreateStack", **request)["Error"]["Message"]
+    harness.images.change(IMAGE, properties={"ssm_parameter": "/aws/service/"})
     try:
-        site.aws("CreateStack", **request)
-        assert site.made()["stack_status"] == "CREATE_COMPLETE"
-        (parameter,) = site.aws("DescribeStacks", StackName="one")["Stacks"][0]["Parameters"]
+        harness.aws("CreateStack", **request)
+        assert harness.wait_for_stack()["stack_status"] == "CREATE_COMPLETE"
+        (parameter,) = harness.aws("DescribeStacks", StackName="one")["Stacks"][0]["Parameters"]
         assert (parameter["ParameterValue"], parameter["ResolvedValue"]) == (PUBLIC_NAME, IMAGE)
-        assert "No updates" in site.aws("UpdateStack", **request)["Error"]["Message"]
-        server = site.resources()["Vm"]["physical_resource_id"]
+        assert "No updates" in harness.aws("UpdateStack", **request)["Error"]["Message"]
+        server = harness.resources()["Vm"]["physical_resource_id"]
         dynamic = template("{{resolve:ssm:" + PUBLIC_NAME + "}}")
-        site.aws("UpdateStack", StackName="one", TemplateBody=dynamic)
-        assert site.made()["stack_status"] == "UPDATE_COMPLETE"
-        assert site.resources()["Vm"]["physical_resource_id"] == server
+        harness.aws("UpdateStack", StackName="one", TemplateBody=dynamic)
+        assert harness.wait_for_stack()["stack_status"] == "UPDATE_COMPLETE"
+        assert harness.resources()["Vm"]["physical_resource_id"] == server
     finally:
-        site.images.change(IMAGE, properties={})
+        harness.images.change(IMAGE, properties={})

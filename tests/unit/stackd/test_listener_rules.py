@@ -68,8 +68,8 @@ def test_lbaas_names_are_aliases() -> None:
     assert is_same_type("OS::Neutron::LBaaS::Pool", "OS::Octavia::Pool")
 
 
-def test_types_of_a_disabled_service_are_unavailable(site: OrchestrationHarness) -> None:
-    names = site.stack("GET", "/resource_types").body["resource_types"]
+def test_types_of_a_disabled_service_are_unavailable(harness: OrchestrationHarness) -> None:
+    names = harness.stack("GET", "/resource_types").body["resource_types"]
     assert [name for name in names if re.search("Octavia|LBaaS|Barbican|ElasticLoad", name)] == []
-    reply = site.stack("GET", "/resource_types/OS::Octavia::Pool")
+    reply = harness.stack("GET", "/resource_types/OS::Octavia::Pool")
     assert (reply.status, "HEAT-E99001" in reply.body["explanation"]) == (400, True)

@@ -35,7 +35,7 @@ from tests.unit.stackd.stack_operations import completed_ids
 ELB, NEUTRON = "AWS::ElasticLoadBalancingV2::", "/network/v2.0"
 
 
-class BalancerSite(OrchestrationHarness):
+class BalancerHarness(OrchestrationHarness):
     """A harness whose load balancers stay pending until the next `run_until_idle`."""
 
     def __init__(self, directory: Path) -> None:
@@ -77,8 +77,8 @@ class BalancerSite(OrchestrationHarness):
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[BalancerSite]:
-    harness = BalancerSite(tmp_path)
+def harness(tmp_path: Path) -> Iterator[BalancerHarness]:
+    harness = BalancerHarness(tmp_path)
     yield harness
     harness.close()
 
@@ -111,51 +111,53 @@ def octavia_template(service: str, *, weight: int, monitor: str, **action: Any) 
     )
 
 
-def test_parallel_changes_wait_for_the_load_balancer(site: BalancerSite) -> None:
+def test_parallel_changes_wait_for_the_load_balancer(harness: BalancerHarness) -> None:
     """The update also renames the types, and replaces the pool's only health monitor."""
     first = octavia_template("Neutron::LBaaS", weight=1, monitor="TCP", action="REJECT")
-    before = completed_ids(site, site.make(first))
-    assert site.told()["address"].startswith("10.9.0.")
+    before = completed_ids(harness, harness.create(first))
+    assert harness.outputs()["address"].startswith("10.9.0.")
     action = {"action": "REDIRECT_TO_URL", "redirect_url": "https://a.test/"}
     second = octavia_template("Octavia", weight=5, monitor="HTTP", **action)
-    after = completed_ids(site, site.change(second))
+    after = completed_ids(harness, harness.change(second))
     assert {name for name in before if before[name] != after[name]} == {"monitor"}
-    assert [item["weight"] for item in site.listed(f"pools/{after['pool']}/members")] == [5] * 3
-    assert [item["type"] for item in site.listed("healthmonitors")] == ["HTTP"]
-    assert [item["redirect_url"] for item in site.listed("l7policies")] == ["https://a.test/"]
-    assert (site.delete(), site.listed("loadbalancers")) == ("DELETE_COMPLETE", [])
+    assert [item["weight"] for item in harness.listed(f"pools/{after['pool']}/members")] == [5] * 3
+    assert [item["type"] for item in harness.listed("healthmonitors")] == ["HTTP"]
+    assert [item["redirect_url"] for item in harness.listed("l7policies")] == ["https://a.test/"]
+    assert (harness.delete(), harness.listed("loadbalancers")) == ("DELETE_COMPLETE", [])
 
 
-def test_example_template_is_valid(site: BalancerSite) -> None:
+def test_example_template_is_valid(harness: BalancerHarness) -> None:
     examples, member = Path(__file__).parents[3] / "docs" / "examples", "load-balancer-member.yaml"
     body = {"stack_name": "one", "template": (examples / "load-balancer.yaml").read_text()}
     files = {member: (examples / member).read_text()}
-    reply = site.stack("POST", "/stacks/preview", {**body, "files": files})
+    reply = harness.stack("POST", "/stacks/preview", {**body, "files": files})
     assert reply.status == 200, reply
 
 
-def test_secret_reference_satisfies_its_constraint(site: BalancerSite) -> None:
+def test_secret_reference_satisfies_its_constraint(harness: BalancerHarness) -> None:
     secret = resource("OS::Barbican::Secret", payload="text")
     container = resource("OS::Barbican::CertificateContainer", certificate_ref=ref("secret"))
-    url = completed_ids(site, site.make(template_of(secret=secret, container=container)))["secret"]
+    url = completed_ids(harness, harness.create(template_of(secret=secret, container=container)))[
+        "secret"
+    ]
     parameter = {"type": "string", "constraints": [{"custom_constraint": "barbican.secret"}]}
     template = template_of() | {"parameters": {"secret": parameter}}
     body = {"template": template, "parameters": {"secret": url}}
-    assert site.stack("POST", "/validate", body).status == 200
-    assert site.delete() == "DELETE_COMPLETE"
-    assert site.stack("POST", "/validate", body).status == 400
+    assert harness.stack("POST", "/validate", body).status == 200
+    assert harness.delete() == "DELETE_COMPLETE"
+    assert harness.stack("POST", "/validate", body).status == 400
 
 
 def test_binary_secret_is_not_leaked_by_a_failed_transaction(
-    site: BalancerSite, monkeypatch: pytest.MonkeyPatch
+    harness: BalancerHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     secret = resource("OS::Barbican::Secret", payload="AP8=", payload_content_encoding="base64")
     with monkeypatch.context() as patch:
         patch.setattr("stackd.engine.resource_updater.ROWS_MAX", 0)
-        assert site.make(template_of(secret=secret))["stack_status"] == "CREATE_FAILED"
-    assert call_service(site, "GET", "/key-manager/v1/secrets")["secrets"] == []
-    completed_ids(site, site.change(template_of(secret=secret)))
-    (stored,) = call_service(site, "GET", "/key-manager/v1/secrets")["secrets"]
+        assert harness.create(template_of(secret=secret))["stack_status"] == "CREATE_FAILED"
+    assert call_service(harness, "GET", "/key-manager/v1/secrets")["secrets"] == []
+    completed_ids(harness, harness.change(template_of(secret=secret)))
+    (stored,) = call_service(harness, "GET", "/key-manager/v1/secrets")["secrets"]
     assert stored["content_types"] == {"default": "application/octet-stream"}
 
 
@@ -191,24 +193,26 @@ def amazon_template(size: int, image_priority: int, check_path: str) -> dict[str
     )
 
 
-def test_scaling_group_and_rules_follow_the_template(site: BalancerSite) -> None:
+def test_scaling_group_and_rules_follow_the_template(harness: BalancerHarness) -> None:
     def check(size: int, actions: list[str], check_path: str) -> None:
-        (pool,) = site.listed("pools")
-        servers = {server["id"] for server in site.call("GET", "/servers").body["servers"]}
-        assert {item["name"] for item in site.listed(f"pools/{pool['id']}/members")} == servers
+        (pool,) = harness.listed("pools")
+        servers = {server["id"] for server in harness.call("GET", "/servers").body["servers"]}
+        assert {item["name"] for item in harness.listed(f"pools/{pool['id']}/members")} == servers
         assert len(servers) == size
-        policies = sorted(site.listed("l7policies"), key=lambda policy: policy["position"])
+        policies = sorted(harness.listed("l7policies"), key=lambda policy: policy["position"])
         assert [policy["action"] for policy in policies] == actions
-        assert [item["url_path"] for item in site.listed("healthmonitors")] == [check_path]
-        assert [item["default_pool_id"] for item in site.listed("listeners")] == [pool["id"]]
+        assert [item["url_path"] for item in harness.listed("healthmonitors")] == [check_path]
+        assert [item["default_pool_id"] for item in harness.listed("listeners")] == [pool["id"]]
 
-    arns = completed_ids(site, site.make(amazon_template(2, 10, "/")))
+    arns = completed_ids(harness, harness.create(amazon_template(2, 10, "/")))
     assert arns["balancer"].startswith("arn:aws:elasticloadbalancing:")
-    assert site.told()["name"].startswith("203.0.113.")
-    assert site.listed("loadbalancers")[0]["vip_sg_ids"] == [arns["web"]]
+    assert harness.outputs()["name"].startswith("203.0.113.")
+    assert harness.listed("loadbalancers")[0]["vip_sg_ids"] == [arns["web"]]
     check(2, ["REDIRECT_TO_POOL", "REJECT"], "/")
-    assert completed_ids(site, site.change(amazon_template(1, 30, "/up"))) == arns
+    assert completed_ids(harness, harness.change(amazon_template(1, 30, "/up"))) == arns
     check(1, ["REJECT", "REDIRECT_TO_POOL"], "/up")
-    assert "currently in use" in site.change(amazon_template(1, 20, "/up"))["stack_status_reason"]
-    assert (site.delete(), site.listed("loadbalancers")) == ("DELETE_COMPLETE", [])
-    assert call_service(site, "GET", f"{NEUTRON}/floatingips")["floatingips"] == []
+    assert (
+        "currently in use" in harness.change(amazon_template(1, 20, "/up"))["stack_status_reason"]
+    )
+    assert (harness.delete(), harness.listed("loadbalancers")) == ("DELETE_COMPLETE", [])
+    assert call_service(harness, "GET", f"{NEUTRON}/floatingips")["floatingips"] == []

@@ -84,15 +84,15 @@ def request_body(it: Any) -> dict[str, Any]:
     ],
 )
 def test_nested_error_is_rejected_with_its_path(
-    site: OrchestrationHarness, it: Any, words: str
+    harness: OrchestrationHarness, it: Any, words: str
 ) -> None:
-    site.make(template_of())
+    harness.create(template_of())
     requests = [("POST", path) for path in ("/stacks/preview", "/stacks")]
-    for method, path in (*requests, ("PUT", site.path()), ("PUT", f"{site.path()}/preview")):
-        reply = site.stack(method, path, {"stack_name": "two", **request_body(it)})
+    for method, path in (*requests, ("PUT", harness.path()), ("PUT", f"{harness.path()}/preview")):
+        reply = harness.stack(method, path, {"stack_name": "two", **request_body(it)})
         assert reply.status == 400, (path, reply)
         assert words in reply.body["explanation"]
-    validation = site.stack("POST", "/validate", request_body(it)).body
+    validation = harness.stack("POST", "/validate", request_body(it)).body
     if it["type"] == "no.yaml":
         assert words in validation["explanation"]
     else:  # Heat's validation does not go this deep.
@@ -108,9 +108,9 @@ def test_nested_error_is_rejected_with_its_path(
     ],
 )
 def test_validation_reads_referenced_templates(
-    site: OrchestrationHarness, it: Any, text: str, words: str
+    harness: OrchestrationHarness, it: Any, text: str, words: str
 ) -> None:
-    reply = site.stack("POST", "/validate", {**request_body(it), "files": {"a.yaml": text}})
+    reply = harness.stack("POST", "/validate", {**request_body(it), "files": {"a.yaml": text}})
     assert reply.status == 400
     assert words in reply.body["explanation"]
 
@@ -136,10 +136,10 @@ def test_validation_reads_referenced_templates(
         resource("down.yaml", n=UNRESOLVED),
     ],
 )
-def test_possibly_valid_template_is_created(site: OrchestrationHarness, it: Any) -> None:
-    validation = site.stack("POST", "/validate", request_body(it))
+def test_possibly_valid_template_is_created(harness: OrchestrationHarness, it: Any) -> None:
+    validation = harness.stack("POST", "/validate", request_body(it))
     assert (validation.status, validation.body.get("Warnings")) == (200, None), validation
-    stack = site.make(**request_body(it))
+    stack = harness.create(**request_body(it))
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
 
 
@@ -151,15 +151,15 @@ def test_possibly_valid_template_is_created(site: OrchestrationHarness, it: Any)
     ],
 )
 def test_template_passes_validation_but_fails_creation_as_in_heat(
-    site: OrchestrationHarness, it: Any, words: str
+    harness: OrchestrationHarness, it: Any, words: str
 ) -> None:
-    assert site.stack("POST", "/validate", request_body(it)).status == 200
-    rejected = site.stack("POST", "/stacks", {"stack_name": "one", **request_body(it)})
+    assert harness.stack("POST", "/validate", request_body(it)).status == 200
+    rejected = harness.stack("POST", "/stacks", {"stack_name": "one", **request_body(it)})
     assert rejected.status == 400
     assert words in rejected.body["explanation"]
 
 
-def test_nested_validation_is_limited(site: OrchestrationHarness) -> None:
+def test_nested_validation_is_limited(harness: OrchestrationHarness) -> None:
     """Five small files expand to millions of stacks, but a missing file is still found."""
     files = {"4.yaml": json.dumps(template_of())} | FILES
     for level in range(4):
@@ -169,10 +169,10 @@ def test_nested_validation_is_limited(site: OrchestrationHarness) -> None:
     for last, status in (("no.yaml", 400), ("typo.yaml", 201)):
         template = template_of(a=resource("0.yaml"), z=resource(last))
         request = {"stack_name": "one", "template": template, "files": files}
-        assert site.stack("POST", "/stacks", request).status == status
+        assert harness.stack("POST", "/stacks", request).status == status
 
 
-def test_unresolved_security_groups_may_be_empty(site: OrchestrationHarness) -> None:
+def test_unresolved_security_groups_may_be_empty(harness: OrchestrationHarness) -> None:
     properties: Any = {"security_groups": {"get_param": "groups"}}
     properties["networks"] = [{"port": {"get_resource": "port"}}]
     inner = template_of(
@@ -181,18 +181,18 @@ def test_unresolved_security_groups_may_be_empty(site: OrchestrationHarness) -> 
     ) | {"parameters": {"groups": {"type": "comma_delimited_list"}}}
     it = resource("in.yaml", groups={"get_attr": ["none", "value"]})
     template = template_of(none=resource("OS::Heat::Value", value=[]), it=it)
-    stack = site.make(template, files={"in.yaml": json.dumps(inner)})
+    stack = harness.create(template, files={"in.yaml": json.dumps(inner)})
     assert stack["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_file_is_parsed_a_bounded_number_of_times(site: OrchestrationHarness) -> None:
+def test_file_is_parsed_a_bounded_number_of_times(harness: OrchestrationHarness) -> None:
     files = {f"{index}.yaml": json.dumps(template_of({"own": index})) for index in range(10)}
     definitions = {f"r{index}": resource(f"{index % 10}.yaml") for index in range(100)}
     template = template_of(
         {name: {"get_attr": [name, "own"]} for name in definitions}, **definitions
     )
     before = load_document.cache_info().misses
-    assert site.stack("POST", "/validate", {"template": template, "files": files}).status == 200
+    assert harness.stack("POST", "/validate", {"template": template, "files": files}).status == 200
     assert load_document.cache_info().misses - before <= 2 * len(files)
 
 
@@ -219,9 +219,9 @@ RANDOM, UNKNOWN_ATTRIBUTE = resource("OS::Heat::RandomString"), {"get_attr": ["a
     ],
 )
 def test_unknown_attributes_are_accepted_where_heat_accepts_them(
-    site: OrchestrationHarness, inner: dict[str, Any]
+    harness: OrchestrationHarness, inner: dict[str, Any]
 ) -> None:
-    assert site.make(**nested_request(inner))["stack_status"] == "CREATE_COMPLETE"
+    assert harness.create(**nested_request(inner))["stack_status"] == "CREATE_COMPLETE"
 
 
 @pytest.mark.parametrize(
@@ -233,9 +233,9 @@ def test_unknown_attributes_are_accepted_where_heat_accepts_them(
     ],
 )
 def test_unknown_attributes_in_use_are_rejected(
-    site: OrchestrationHarness, inner: dict[str, Any]
+    harness: OrchestrationHarness, inner: dict[str, Any]
 ) -> None:
-    reply = site.stack("POST", "/stacks", {"stack_name": "one", **nested_request(inner)})
+    reply = harness.stack("POST", "/stacks", {"stack_name": "one", **nested_request(inner)})
     assert "The Referenced Attribute (a address) is incorrect" in reply.body["explanation"]
 
 
@@ -244,18 +244,20 @@ def echo_template(kind: str, **schema: Any) -> dict[str, Any]:
     return template_of({"p": {"get_param": "p"}}) | {"parameters": {"p": {"type": kind, **schema}}}
 
 
-def test_environment_default_overrides_invalid_template_default(site: OrchestrationHarness) -> None:
+def test_environment_default_overrides_invalid_template_default(
+    harness: OrchestrationHarness,
+) -> None:
     inner = echo_template("string", default="", constraints=[{"length": {"min": 1}}])
-    site.make(**nested_request(inner), environment={"parameter_defaults": {"p": "key"}})
-    assert site.told() == {"all": {"p": "key"}}
+    harness.create(**nested_request(inner), environment={"parameter_defaults": {"p": "key"}})
+    assert harness.outputs() == {"all": {"p": "key"}}
 
 
 @pytest.mark.parametrize("step", ["2", 2.0])
-def test_modulo_step_accepts_any_number_format(site: OrchestrationHarness, step: Any) -> None:
+def test_modulo_step_accepts_any_number_format(harness: OrchestrationHarness, step: Any) -> None:
     inner = echo_template("number", constraints=[{"modulo": {"step": step, "offset": "1"}}])
-    reply = site.stack("POST", "/stacks", {"stack_name": "one", **nested_request(inner, p=4)})
+    reply = harness.stack("POST", "/stacks", {"stack_name": "one", **nested_request(inner, p=4)})
     assert "4 is not a multiple" in reply.body["explanation"]
-    assert site.make(**nested_request(inner, p=3))["stack_status"] == "CREATE_COMPLETE"
+    assert harness.create(**nested_request(inner, p=3))["stack_status"] == "CREATE_COMPLETE"
 
 
 @pytest.mark.parametrize(
@@ -270,22 +272,22 @@ def test_modulo_step_accepts_any_number_format(site: OrchestrationHarness, step:
     ],
 )
 def test_null_parameter_becomes_default_or_empty_value(
-    site: OrchestrationHarness, inner: dict[str, Any], value: Any
+    harness: OrchestrationHarness, inner: dict[str, Any], value: Any
 ) -> None:
     request = nested_request(inner, p={"get_attr": ["none", "address"]})
     request["template"]["resources"]["none"] = resource("OS::Heat::None")
-    site.make(**request)
-    assert site.told() == {"all": {"p": value}}
+    harness.create(**request)
+    assert harness.outputs() == {"all": {"p": value}}
 
 
-def test_template_may_use_the_type_that_it_implements(site: OrchestrationHarness) -> None:
+def test_template_may_use_the_type_that_it_implements(harness: OrchestrationHarness) -> None:
     kind, outputs = "OS::Heat::RandomString", {"value": {"get_attr": ["it", "value"]}}
-    site.make(
+    harness.create(
         template_of(outputs, it=resource(kind)),
         files={"short.yaml": json.dumps(template_of(outputs, it=resource(kind, length=3)))},
         environment={"resource_registry": {kind: "short.yaml"}},
     )
-    assert len(site.told()["value"]) == 3
+    assert len(harness.outputs()["value"]) == 3
 
 
 PARAMETER_REF = {"get_param": "it"}
@@ -316,11 +318,11 @@ NETWORK_PROPERTIES: Any = {
     ],
 )
 def test_policies_and_ports_may_be_unresolved(
-    site: OrchestrationHarness, kind: str, value: Any, one: Any
+    harness: OrchestrationHarness, kind: str, value: Any, one: Any
 ) -> None:
     inner = template_of(one=one) | {"parameters": {"it": {"type": kind}}}
     it = resource("in.yaml", it={"get_attr": ["first", "value"]})
     template = template_of(first=resource("OS::Heat::Value", value=value), it=it)
     request = {"template": template, "files": {"in.yaml": json.dumps(inner)}}
-    assert site.stack("POST", "/stacks/preview", {"stack_name": "one", **request}).status == 200
-    assert site.make(**request)["stack_status"] == "CREATE_COMPLETE"
+    assert harness.stack("POST", "/stacks/preview", {"stack_name": "one", **request}).status == 200
+    assert harness.create(**request)["stack_status"] == "CREATE_COMPLETE"

@@ -36,7 +36,7 @@ def outer_template(**resources: Any) -> dict[str, Any]:
     }
 
 
-def test_preview_includes_nested_resources(site: OrchestrationHarness) -> None:
+def test_preview_includes_nested_resources(harness: OrchestrationHarness) -> None:
     """A nested stack appears as a list of resources, with parents and dependents."""
     template = outer_template(
         one=heat_test_resource(),
@@ -48,7 +48,7 @@ def test_preview_includes_nested_resources(site: OrchestrationHarness) -> None:
         },
     )
     body = {"stack_name": "app", "template": template, "files": {"inner.yaml": inner_template()}}
-    reply = site.stack("POST", "/stacks/preview", body)
+    reply = harness.stack("POST", "/stacks/preview", body)
     assert reply.status == 200, reply
     stack = reply.body["stack"]
     assert (stack["id"], stack["parameters"]["OS::stack_id"]) == ("None", "None")
@@ -61,14 +61,14 @@ def test_preview_includes_nested_resources(site: OrchestrationHarness) -> None:
     assert [member[0]["stack_name"] for member in group] == ["app-group-0", "app-group-1"]
 
 
-def test_validation_reports_parameters_and_their_values(site: OrchestrationHarness) -> None:
+def test_validation_reports_parameters_and_their_values(harness: OrchestrationHarness) -> None:
     size = {"get_param": "size"}
     template = outer_template(nested={"type": "inner.yaml", "properties": {"word": size}})
     template["parameter_groups"] = [{"label": "all", "parameters": ["size"]}]
     template["parameters"]["size"] |= {"label": None, "constraints": [{"range": {"min": "1"}}]}
     files = {"inner.yaml": inner_template(type="last.yaml"), "last.yaml": inner_template()}
     body = {"template": template, "files": files, "environment": {"parameters": {"size": 7}}}
-    result = site.stack("POST", "/validate?show_nested=True", body).body
+    result = harness.stack("POST", "/validate?show_nested=True", body).body
     size = {"Type": "Number", "Label": "size", "Description": "new disk size", "NoEcho": "false"}
     assert result["Parameters"] == {"size": {**size, "Default": 5, "Value": 7, "MinValue": 1}}
     assert result["ParameterGroups"] == template["parameter_groups"]
@@ -79,9 +79,9 @@ def test_validation_reports_parameters_and_their_values(site: OrchestrationHarne
     assert result["Environment"]["resource_registry"] == registry
 
 
-def test_missing_parameter_error_includes_its_path(site: OrchestrationHarness) -> None:
+def test_missing_parameter_error_includes_its_path(harness: OrchestrationHarness) -> None:
     template = outer_template(two=heat_test_resource(value={"get_param": "missing"}))
-    reply = site.stack("POST", "/stacks/preview", {"stack_name": "app", "template": template})
+    reply = harness.stack("POST", "/stacks/preview", {"stack_name": "app", "template": template})
     assert reply.status == 400
     assert (
         "resources.two.properties.value: : The Parameter (missing) was not provided."
@@ -90,30 +90,32 @@ def test_missing_parameter_error_includes_its_path(site: OrchestrationHarness) -
 
 
 def test_generated_type_template_defaults_to_cloudformation(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
     """The template must validate, even for AWS types that rename their properties."""
-    generated = site.stack(
+    generated = harness.stack(
         "GET", "/resource_types/AWS::AutoScaling::AutoScalingGroup/template"
     ).body
     # The template has both of two exclusive properties, and its user has to choose one.
     del generated["Resources"]["AutoScalingGroup"]["Properties"]["LaunchTemplate"]
-    assert site.stack("POST", "/validate", {"template": generated}).status == 200
+    assert harness.stack("POST", "/validate", {"template": generated}).status == 200
     path = "/resource_types/OS::Nova::Server/template"
-    generated = site.stack("GET", path).body
+    generated = harness.stack("GET", path).body
     assert generated["Resources"]["Server"]["Type"] == "OS::Nova::Server"
-    for template in (generated, site.stack("GET", f"{path}?template_type=hot").body):
-        assert site.stack("POST", "/validate", {"template": template}).status == 200
+    for template in (generated, harness.stack("GET", f"{path}?template_type=hot").body):
+        assert harness.stack("POST", "/validate", {"template": template}).status == 200
 
 
 def test_validation_tolerates_unknown_parameters_of_deep_templates(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
     """Heat's validation does the same. Creation rejects the unknown parameters."""
     middle = template_of(more={"type": "in.yaml", "properties": {"word": "y", "unknown": "z"}})
     files = {"middle.yaml": json.dumps(middle), "in.yaml": inner_template()}
     body = {"template": template_of(middle={"type": "middle.yaml"}), "files": files}
-    nested_parameters = site.stack("POST", "/validate?show_nested=1", body).body["NestedParameters"]
+    nested_parameters = harness.stack("POST", "/validate?show_nested=1", body).body[
+        "NestedParameters"
+    ]
     assert (
         nested_parameters["middle"]["NestedParameters"]["more"]["Parameters"]["word"]["Value"]
         == "y"

@@ -47,9 +47,9 @@ def random_template(random: Random) -> dict[str, Any]:
     return {"heat_template_version": "2018-08-31", "resources": resources}
 
 
-def resource_states(site: OrchestrationHarness) -> dict[str, tuple[str, Any]]:
+def resource_states(harness: OrchestrationHarness) -> dict[str, tuple[str, Any]]:
     """Return each resource's physical ID and `output` attribute."""
-    resource_rows = site.resources()
+    resource_rows = harness.resources()
     return {
         name: (row["physical_resource_id"], row["attributes"].get("output"))
         for name, row in resource_rows.items()
@@ -58,18 +58,20 @@ def resource_states(site: OrchestrationHarness) -> dict[str, tuple[str, Any]]:
 
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
 def test_update_matches_its_preview(tmp_path: Path, seed: int) -> None:
-    random, site = Random(seed), OrchestrationHarness(tmp_path)
-    stack = site.make(random_template(random))["id"]
+    random, harness = Random(seed), OrchestrationHarness(tmp_path)
+    stack = harness.create(random_template(random))["id"]
     for _ in range(UPDATES):
-        body, before = {"template": random_template(random)}, resource_states(site)
-        changes = site.stack("PUT", f"/stacks/one/{stack}/preview", body).body["resource_changes"]
+        body, before = {"template": random_template(random)}, resource_states(harness)
+        changes = harness.stack("PUT", f"/stacks/one/{stack}/preview", body).body[
+            "resource_changes"
+        ]
         predicted = {
             change_type: {change["resource_name"] for change in entries}
             for change_type, entries in changes.items()
         }
-        site.stack("PUT", f"/stacks/one/{stack}", body)
-        assert site.made()["stack_status"] == "UPDATE_COMPLETE"
-        after = resource_states(site)
+        harness.stack("PUT", f"/stacks/one/{stack}", body)
+        assert harness.wait_for_stack()["stack_status"] == "UPDATE_COMPLETE"
+        after = resource_states(harness)
         surviving = {
             name for name in before.keys() & after.keys() if before[name][0] == after[name][0]
         }
@@ -78,7 +80,7 @@ def test_update_matches_its_preview(tmp_path: Path, seed: int) -> None:
         assert predicted["replaced"] == (before.keys() & after.keys()) - surviving
         assert predicted["unchanged"] | predicted["updated"] == surviving
         assert all(before[name] == after[name] for name in predicted["unchanged"])
-    site.close()
+    harness.close()
 
 
 @pytest.mark.parametrize(
@@ -90,7 +92,7 @@ def test_update_matches_its_preview(tmp_path: Path, seed: int) -> None:
     ],
 )
 def test_in_place_update_may_replace_a_dependent_resource(
-    site: OrchestrationHarness, kind: str, given: dict[str, Any], name: str, attribute: str
+    harness: OrchestrationHarness, kind: str, given: dict[str, Any], name: str, attribute: str
 ) -> None:
     """A resource that reads the changed attribute is replaced; one that reads the ID is not."""
 
@@ -101,13 +103,13 @@ def test_in_place_update_may_replace_a_dependent_resource(
             named=resource(SOFTWARE_CONFIG, config={"get_resource": "first"}),
         )
 
-    site.make(body("a"))
-    before = resource_states(site)
-    preview = site.stack("PUT", f"{site.path()}/preview", {"template": body("b")}).body
-    site.change(body("b"))
+    harness.create(body("a"))
+    before = resource_states(harness)
+    preview = harness.stack("PUT", f"{harness.path()}/preview", {"template": body("b")}).body
+    harness.change(body("b"))
     replaced = [
         resource_name
-        for resource_name, now in resource_states(site).items()
+        for resource_name, now in resource_states(harness).items()
         if now[0] != before[resource_name][0]
     ]
     assert [
@@ -117,14 +119,14 @@ def test_in_place_update_may_replace_a_dependent_resource(
 
 
 def preview_and_update(
-    site: OrchestrationHarness, new_template: dict[str, Any], **more: Any
+    harness: OrchestrationHarness, new_template: dict[str, Any], **more: Any
 ) -> dict[str, str]:
     """Preview and run an update, and return the predicted change per resource.
 
     It asserts that exactly the predicted resources were replaced.
     """
-    body, before = {"template": new_template, **more}, resource_states(site)
-    reply = site.stack("PUT", f"{site.path()}/preview", body)
+    body, before = {"template": new_template, **more}, resource_states(harness)
+    reply = harness.stack("PUT", f"{harness.path()}/preview", body)
     assert reply.status == 200, reply
     changes = reply.body["resource_changes"]
     predicted = {
@@ -132,9 +134,9 @@ def preview_and_update(
         for change_type, entries in changes.items()
         for change in entries
     }
-    stack = site.change(new_template, **more)
+    stack = harness.change(new_template, **more)
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    after = resource_states(site)
+    after = resource_states(harness)
     replaced = {
         name
         for name, (physical_id, _) in before.items()
@@ -171,18 +173,18 @@ STACK, GROUP = "OS::Heat::Stack", "OS::Heat::ResourceGroup"
     ids=["group", "stack", "server"],
 )
 def test_attribute_known_only_after_update_may_cause_replacement(
-    site: OrchestrationHarness, before: Any, after: Any, path: list[str]
+    harness: OrchestrationHarness, before: Any, after: Any, path: list[str]
 ) -> None:
     attribute_user = resource(SOFTWARE_CONFIG, options={"all": {"get_attr": ["first", *path]}})
     reference_user = resource(SOFTWARE_CONFIG, config={"get_resource": "first"})
-    site.make(template_of(first=before, told=attribute_user, named=reference_user))
+    harness.create(template_of(first=before, told=attribute_user, named=reference_user))
     predicted = preview_and_update(
-        site, template_of(first=after, told=attribute_user, named=reference_user)
+        harness, template_of(first=after, told=attribute_user, named=reference_user)
     )
     assert predicted == {"first": "updated", "told": "replaced", "named": "unchanged"}
 
 
-def test_users_of_unchanged_nested_values_stay_unchanged(site: OrchestrationHarness) -> None:
+def test_users_of_unchanged_nested_values_stay_unchanged(harness: OrchestrationHarness) -> None:
     """Any file change updates all nested stacks, but their values may stay the same."""
     outputs = {"OS::stack_id": {"get_resource": "inner"}, "word": {"get_attr": ["inner", "output"]}}
     references = {
@@ -198,76 +200,76 @@ def test_users_of_unchanged_nested_values_stay_unchanged(site: OrchestrationHarn
     }
     group = resource(GROUP, resource_def=resource("a.yaml"), count=2)
     stack_template = template_of(first=resource("a.yaml"), group=group, **users)
-    site.make(stack_template, files={"a.yaml": nested_template(**outputs)})
+    harness.create(stack_template, files={"a.yaml": nested_template(**outputs)})
     predicted = preview_and_update(
-        site, stack_template, files={"a.yaml": nested_template(**outputs), "other": "text"}
+        harness, stack_template, files={"a.yaml": nested_template(**outputs), "other": "text"}
     )
     assert {predicted[name] for name in references} == {"unchanged"}
     other = template_of(outputs, inner=heat_test_resource(value="y", update_replace=True))
-    predicted = preview_and_update(site, stack_template, files={"a.yaml": json.dumps(other)})
+    predicted = preview_and_update(harness, stack_template, files={"a.yaml": json.dumps(other)})
     assert {predicted[name] for name in references} == {"replaced"}
 
 
-def test_new_nested_output_can_be_used_in_the_same_update(site: OrchestrationHarness) -> None:
-    site.make(template_of(first=resource("a.yaml")), files={"a.yaml": nested_template()})
+def test_new_nested_output_can_be_used_in_the_same_update(harness: OrchestrationHarness) -> None:
+    harness.create(template_of(first=resource("a.yaml")), files={"a.yaml": nested_template()})
     user = resource("OS::Heat::Value", value={"get_attr": ["first", "word"]})
     stack_template = template_of(first=resource("a.yaml"), user=user)
     assert (
-        preview_and_update(site, stack_template, files={"a.yaml": nested_template(word="a")})[
+        preview_and_update(harness, stack_template, files={"a.yaml": nested_template(word="a")})[
             "user"
         ]
         == "added"
     )
 
 
-def test_nested_resource_can_be_referenced_by_a_later_update(site: OrchestrationHarness) -> None:
+def test_nested_resource_can_be_referenced_by_a_later_update(harness: OrchestrationHarness) -> None:
     files = {"a.yaml": nested_template()}
-    site.make(template_of(first=resource("a.yaml")), files=files)
+    harness.create(template_of(first=resource("a.yaml")), files=files)
     user = resource("OS::Heat::Value", value={"get_attr": ["first", "resource.inner.output"]})
-    preview_and_update(site, template_of(first=resource("a.yaml"), user=user), files=files)
-    assert site.resources()["user"]["attributes"]["value"] == "x"
+    preview_and_update(harness, template_of(first=resource("a.yaml"), user=user), files=files)
+    assert harness.resources()["user"]["attributes"]["value"] == "x"
 
 
 def test_reference_to_resource_with_failed_update_stays_unchanged(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
     reference_user = resource(SOFTWARE_CONFIG, config={"get_resource": "first"})
-    site.make(template_of(first=heat_test_resource(), named=reference_user))
-    site.change(template_of(first=heat_test_resource(fail=True), named=reference_user))
+    harness.create(template_of(first=heat_test_resource(), named=reference_user))
+    harness.change(template_of(first=heat_test_resource(fail=True), named=reference_user))
     predicted = preview_and_update(
-        site, template_of(first=heat_test_resource(), named=reference_user)
+        harness, template_of(first=heat_test_resource(), named=reference_user)
     )
     assert predicted == {"first": "updated", "named": "unchanged"}
 
 
-def test_changing_type_to_a_server_is_a_replacement(site: OrchestrationHarness) -> None:
-    site.make(template_of(first=resource("OS::Heat::None")))
+def test_changing_type_to_a_server_is_a_replacement(harness: OrchestrationHarness) -> None:
+    harness.create(template_of(first=resource("OS::Heat::None")))
     stack_template = template_of(first=resource("OS::Nova::Server", **SERVER))
-    assert preview_and_update(site, stack_template) == {"first": "replaced"}
+    assert preview_and_update(harness, stack_template) == {"first": "replaced"}
 
 
-def test_resource_paused_by_hook_is_previewed_as_added(site: OrchestrationHarness) -> None:
+def test_resource_paused_by_hook_is_previewed_as_added(harness: OrchestrationHarness) -> None:
     stack_template = template_of(
         first=resource("OS::Nova::Server", **SERVER), second=heat_test_resource()
     )
     hooks = {"resource_registry": {"resources": {"*": {"hooks": "pre-create"}}}}
-    site.stack(
+    harness.stack(
         "POST", "/stacks", {"stack_name": "one", "template": stack_template, "environment": hooks}
     )
-    site.look()
-    assert preview_and_update(site, stack_template) == {"first": "added", "second": "added"}
+    harness.reconcile()
+    assert preview_and_update(harness, stack_template) == {"first": "added", "second": "added"}
 
 
-def test_update_does_not_charge_the_function_budget_twice(site: OrchestrationHarness) -> None:
+def test_update_does_not_charge_the_function_budget_twice(harness: OrchestrationHarness) -> None:
     """An update resolves its template more than once."""
     large = resource("OS::Heat::None", text={"list_join": ["", [{"get_param": "text"}] * 12]})
     stack_template = template_of(first=large) | {"parameters": {"text": {"type": "string"}}}
     values = {"text": "x" * 100_000}
-    assert site.make(stack_template, parameters=values)["stack_status"] == "CREATE_COMPLETE"
-    assert preview_and_update(site, stack_template, parameters=values) == {"first": "unchanged"}
+    assert harness.create(stack_template, parameters=values)["stack_status"] == "CREATE_COMPLETE"
+    assert preview_and_update(harness, stack_template, parameters=values) == {"first": "unchanged"}
 
 
-def test_converge_preview_detects_external_changes(site: OrchestrationHarness) -> None:
+def test_converge_preview_detects_external_changes(harness: OrchestrationHarness) -> None:
     """It covers nested stacks, changes nothing and matches the later update."""
     net = resource("OS::Neutron::Net", name="n")
     stack_template = template_of(
@@ -279,12 +281,14 @@ def test_converge_preview_detects_external_changes(site: OrchestrationHarness) -
     )
 
     def resources_by_name() -> dict[str, dict[str, Any]]:
-        listed = site.stack("GET", f"{site.path()}/resources?nested_depth=1").body["resources"]
+        listed = harness.stack("GET", f"{harness.path()}/resources?nested_depth=1").body[
+            "resources"
+        ]
         return {row["resource_name"]: row for row in listed}
 
     def preview_changes(**more: Any) -> dict[str, tuple[str, Any]]:
-        path = f"{site.path()}/preview?show_nested=1"
-        changes = site.stack("PUT", path, {"template": stack_template, **more}).body[
+        path = f"{harness.path()}/preview?show_nested=1"
+        changes = harness.stack("PUT", path, {"template": stack_template, **more}).body[
             "resource_changes"
         ]
         return {
@@ -294,12 +298,12 @@ def test_converge_preview_detects_external_changes(site: OrchestrationHarness) -
             if change_type != "unchanged"
         }
 
-    site.make(stack_template)
+    harness.create(stack_template)
     before = resources_by_name()
     for name, method in (("renamed", "PUT"), ("0", "PUT"), ("gone", "DELETE"), ("1", "DELETE")):
         path = f"/networks/{before[name]['physical_resource_id']}"
         body = {"network": {"name": "x"}} if method == "PUT" else None
-        assert site.call(method, path, body, prefix="/network/v2.0").status < 300
+        assert harness.call(method, path, body, prefix="/network/v2.0").status < 300
     assert preview_changes() == {}
     predicted = preview_changes(converge=True)
     assert predicted.pop("group")[0] == "updated"
@@ -309,7 +313,7 @@ def test_converge_preview_detects_external_changes(site: OrchestrationHarness) -
         "named": ("replaced", ["config"]),
     }
     assert resources_by_name() == before
-    assert site.change(stack_template, converge=True)["stack_status"] == "UPDATE_COMPLETE"
+    assert harness.change(stack_template, converge=True)["stack_status"] == "UPDATE_COMPLETE"
     outcomes = {
         name: "replaced" if row["physical_resource_id"] != before[name]["physical_resource_id"]
         else row["resource_status"]

@@ -26,21 +26,21 @@ def break_method(monkeypatch: pytest.MonkeyPatch, method: str, error: Exception)
 
 @BUGS
 def test_a_bug_in_a_request_returns_500(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
     bug: type[Exception],
 ) -> None:
     break_method(monkeypatch, "validate_properties", bug())
     body = {"stack_name": "one", "template": template_of(one=heat_test_resource())}
-    assert site.stack("POST", "/stacks", body).status == 500
+    assert harness.stack("POST", "/stacks", body).status == 500
     assert "broken_method" in caplog.text
 
 
 @BUGS
 @pytest.mark.parametrize("method", ["create", "check_create_complete"])
 def test_a_bug_in_the_engine_fails_the_resource_with_an_internal_error(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
     bug: type[Exception],
@@ -48,7 +48,7 @@ def test_a_bug_in_the_engine_fails_the_resource_with_an_internal_error(
 ) -> None:
     """The exception's message may contain a hidden parameter, so it appears nowhere."""
     break_method(monkeypatch, method, bug("secret"))
-    stack = site.make(template_of(one=heat_test_resource()))
+    stack = harness.create(template_of(one=heat_test_resource()))
     assert stack["stack_status"] == "CREATE_FAILED"
     assert f"resources.one: Internal error ({bug.__name__})" in stack["stack_status_reason"]
     assert "broken_method" in caplog.text
@@ -76,10 +76,10 @@ def instance(**properties: Any) -> dict[str, Any]:
     ],
 )
 def test_a_malformed_resource_is_rejected_with_its_location(
-    site: OrchestrationHarness, definition: dict[str, Any]
+    harness: OrchestrationHarness, definition: dict[str, Any]
 ) -> None:
     body = {"stack_name": "one", "template": template_of(one=definition)}
-    reply = site.stack("POST", "/stacks", body)
+    reply = harness.stack("POST", "/stacks", body)
     assert reply.status == 400
     assert reply.body["error"]["message"].startswith("resources.one.properties")
 
@@ -98,8 +98,8 @@ def test_a_malformed_resource_is_rejected_with_its_location(
     ],
 )
 def test_a_malformed_request_returns_400(
-    site: OrchestrationHarness, fields: dict[str, Any]
+    harness: OrchestrationHarness, fields: dict[str, Any]
 ) -> None:
     body = {"stack_name": "one", "template": template_of(one=heat_test_resource()), **fields}
     for path in ("/stacks", "/stacks/preview", "/validate"):
-        assert site.stack("POST", path, body).status == 400
+        assert harness.stack("POST", path, body).status == 400

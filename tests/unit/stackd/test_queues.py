@@ -25,26 +25,26 @@ QUEUE_ARN = {"get_attr": ["queue", "Arn"]}
 HOOK = "https://example.com/hook"
 
 
-def zaqar(site: OrchestrationHarness, method: str, path: str, body: Any = None) -> Any:
-    return site.run(site.stackd.messaging.zaqar(OWNER, method, path, body))
+def zaqar(harness: OrchestrationHarness, method: str, path: str, body: Any = None) -> Any:
+    return harness.run(harness.stackd.messaging.zaqar(OWNER, method, path, body))
 
 
-def sqs(site: OrchestrationHarness, action: str, **parameters: Any) -> Any:
-    return site.run(site.stackd.messaging.sqs(OWNER, action, **parameters))
+def sqs(harness: OrchestrationHarness, action: str, **parameters: Any) -> Any:
+    return harness.run(harness.stackd.messaging.sqs(OWNER, action, **parameters))
 
 
-def sns(site: OrchestrationHarness, action: str, **parameters: Any) -> Any:
-    return site.run(site.stackd.messaging.sns(OWNER, action, **parameters))
+def sns(harness: OrchestrationHarness, action: str, **parameters: Any) -> Any:
+    return harness.run(harness.stackd.messaging.sns(OWNER, action, **parameters))
 
 
-def bodies(site: OrchestrationHarness, queue: str, owner: Any = OWNER) -> list[Any]:
+def bodies(harness: OrchestrationHarness, queue: str, owner: Any = OWNER) -> list[Any]:
     path = f"/{queue}/messages?echo=true&limit=20"
-    listing = site.run(site.stackd.messaging.zaqar(owner, "GET", path))
+    listing = harness.run(harness.stackd.messaging.zaqar(owner, "GET", path))
     return [message["body"] for message in listing["messages"]]
 
 
-def queue_names(site: OrchestrationHarness) -> list[str]:
-    return [queue["name"] for queue in zaqar(site, "GET", "")["queues"]]
+def queue_names(harness: OrchestrationHarness) -> list[str]:
+    return [queue["name"] for queue in zaqar(harness, "GET", "")["queues"]]
 
 
 def everything(*, is_tuned: bool) -> dict[str, Any]:
@@ -85,29 +85,30 @@ def everything(*, is_tuned: bool) -> dict[str, Any]:
     )
 
 
-def optional_settings(site: OrchestrationHarness, ids: dict[str, str]) -> list[bool]:
+def optional_settings(harness: OrchestrationHarness, ids: dict[str, str]) -> list[bool]:
     """Return whether each optional property of `everything` is in effect."""
-    queue = sqs(site, "GetQueueAttributes", QueueUrl=ids["queue"], AttributeNames=["All"])
-    topic = str(sns(site, "GetTopicAttributes", TopicArn=ids["topic"]))
-    (push,) = zaqar(site, "GET", "/jobs/subscriptions")["subscriptions"]
+    queue = sqs(harness, "GetQueueAttributes", QueueUrl=ids["queue"], AttributeNames=["All"])
+    topic = str(sns(harness, "GetTopicAttributes", TopicArn=ids["topic"]))
+    (push,) = zaqar(harness, "GET", "/jobs/subscriptions")["subscriptions"]
     assert push["id"] == ids["push"]
     return [
         queue["Attributes"]["DelaySeconds"] == "5",
         "Policy" in queue["Attributes"],
-        "team" in sqs(site, "ListQueueTags", QueueUrl=ids["queue"])["Tags"],
+        "team" in sqs(harness, "ListQueueTags", QueueUrl=ids["queue"])["Tags"],
         "'value': 'A'" in topic,
         "__default_policy_ID" not in topic,
-        "team" in str(sns(site, "ListTagsForResource", ResourceArn=ids["topic"])),
-        len(sns(site, "ListSubscriptionsByTopic", TopicArn=ids["topic"])["Subscriptions"]) == 3,
-        "MessageBody" in str(sns(site, "GetSubscriptionAttributes", SubscriptionArn=ids["link"])),
-        "a/b" in zaqar(site, "GET", "/jobs"),
+        "team" in str(sns(harness, "ListTagsForResource", ResourceArn=ids["topic"])),
+        len(sns(harness, "ListSubscriptionsByTopic", TopicArn=ids["topic"])["Subscriptions"]) == 3,
+        "MessageBody"
+        in str(sns(harness, "GetSubscriptionAttributes", SubscriptionArn=ids["link"])),
+        "a/b" in zaqar(harness, "GET", "/jobs"),
         push["subscriber"].endswith("True"),
     ]
 
 
 @pytest.mark.parametrize("loses_replies", [False, True])
 def test_all_types_are_created_updated_in_place_and_deleted(
-    site: OrchestrationHarness, loses_replies: bool
+    harness: OrchestrationHarness, loses_replies: bool
 ) -> None:
     """A lost reply has the same effect as a crash right after the request."""
     seen: set[Any] = set()
@@ -119,31 +120,34 @@ def test_all_types_are_created_updated_in_place_and_deleted(
 
     def run(operation: Any, *arguments: Any) -> Any:
         seen.clear()
-        site.queues.after_call = lose_first_reply
+        harness.queues.after_call = lose_first_reply
         result = operation(*arguments)
-        site.queues.after_call = lambda _: None
+        harness.queues.after_call = lambda _: None
         return result
 
-    ids = completed_ids(site, run(site.make, everything(is_tuned=True)))
+    ids = completed_ids(harness, run(harness.create, everything(is_tuned=True)))
     assert ids["queue"].endswith("/work")
     assert ids["hook"].startswith(ids["topic"] + ":")
-    assert all(optional_settings(site, ids))
-    zaqar(site, "POST", "/jobs/messages", {"messages": [{"body": "kept"}]})
-    assert completed_ids(site, run(site.change, everything(is_tuned=False))).items() < ids.items()
-    assert not any(optional_settings(site, ids))
-    assert bodies(site, "jobs") == ["kept"]
-    assert run(site.delete) == "DELETE_COMPLETE"
-    assert (queue_names(site), sns(site, "ListTopics").get("Topics") or []) == ([], [])
+    assert all(optional_settings(harness, ids))
+    zaqar(harness, "POST", "/jobs/messages", {"messages": [{"body": "kept"}]})
+    assert (
+        completed_ids(harness, run(harness.change, everything(is_tuned=False))).items()
+        < ids.items()
+    )
+    assert not any(optional_settings(harness, ids))
+    assert bodies(harness, "jobs") == ["kept"]
+    assert run(harness.delete) == "DELETE_COMPLETE"
+    assert (queue_names(harness), sns(harness, "ListTopics").get("Topics") or []) == ([], [])
 
 
 def test_existing_queues_topics_and_subscriptions_are_left_alone(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
-    zaqar(site, "POST", "/mine/messages", {"messages": [{"body": "kept"}]})
-    zaqar(site, "POST", "/mine/subscriptions", {"subscriber": HOOK})
-    arn = sns(site, "CreateTopic", Name="mine")["TopicArn"]
-    sns(site, "Subscribe", TopicArn=arn, Protocol="https", Endpoint=HOOK)
-    site.make(
+    zaqar(harness, "POST", "/mine/messages", {"messages": [{"body": "kept"}]})
+    zaqar(harness, "POST", "/mine/subscriptions", {"subscriber": HOOK})
+    arn = sns(harness, "CreateTopic", Name="mine")["TopicArn"]
+    sns(harness, "Subscribe", TopicArn=arn, Protocol="https", Endpoint=HOOK)
+    harness.create(
         template_of(
             a=resource("OS::Zaqar::Queue", name="mine"),
             b=resource("AWS::SQS::Queue", QueueName="mine"),
@@ -152,56 +156,61 @@ def test_existing_queues_topics_and_subscriptions_are_left_alone(
             e=resource("AWS::SNS::Subscription", TopicArn=arn, Protocol="https", Endpoint=HOOK),
         )
     )
-    reasons = [entry["resource_status_reason"] for entry in site.resources().values()]
+    reasons = [entry["resource_status_reason"] for entry in harness.resources().values()]
     assert ["already exists" in reason for reason in reasons] == [True] * 5
-    assert site.delete() == "DELETE_COMPLETE"
-    assert bodies(site, "mine") == ["kept"]
-    assert len(zaqar(site, "GET", "/mine/subscriptions")["subscriptions"]) == 1
-    assert len(sns(site, "ListSubscriptionsByTopic", TopicArn=arn)["Subscriptions"]) == 1
+    assert harness.delete() == "DELETE_COMPLETE"
+    assert bodies(harness, "mine") == ["kept"]
+    assert len(zaqar(harness, "GET", "/mine/subscriptions")["subscriptions"]) == 1
+    assert len(sns(harness, "ListSubscriptionsByTopic", TopicArn=arn)["Subscriptions"]) == 1
 
 
-def test_failed_update_keeps_the_messages_of_a_renamed_queue(site: OrchestrationHarness) -> None:
-    site.make(template_of(queue=resource("AWS::SQS::Queue", QueueName="old")))
-    zaqar(site, "POST", "/old/messages", {"messages": [{"body": "kept"}]})
+def test_failed_update_keeps_the_messages_of_a_renamed_queue(harness: OrchestrationHarness) -> None:
+    harness.create(template_of(queue=resource("AWS::SQS::Queue", QueueName="old")))
+    zaqar(harness, "POST", "/old/messages", {"messages": [{"body": "kept"}]})
     renamed = resource("AWS::SQS::Queue", QueueName="new")
     template = template_of(queue=renamed, bad=heat_test_resource("queue", fail=True))
-    assert site.change(template, disable_rollback=False)["stack_status"] == "ROLLBACK_COMPLETE"
-    assert (queue_names(site), bodies(site, "old")) == (["old"], ["kept"])
+    assert harness.change(template, disable_rollback=False)["stack_status"] == "ROLLBACK_COMPLETE"
+    assert (queue_names(harness), bodies(harness, "old")) == (["old"], ["kept"])
 
 
-def test_signature_is_hidden_from_readers(site: OrchestrationHarness) -> None:
+def test_signature_is_hidden_from_readers(harness: OrchestrationHarness) -> None:
     signed = resource("OS::Zaqar::SignedQueueURL", queue="jobs", methods=["POST"], ttl=600)
     outputs = {name: {"get_attr": ["url", name]} for name in ("signature", "query_str", "paths")}
-    site.make(template_of(outputs, url=signed))
-    values = site.told()
+    harness.create(template_of(outputs, url=signed))
+    values = harness.outputs()
     assert values["paths"] == ["/v2/queues/jobs/messages"]
     assert f"signature={values['signature']}&" in values["query_str"]
-    assert values["signature"].encode() not in site.stack("GET", site.path(), who="demo:reader").raw
+    assert (
+        values["signature"].encode()
+        not in harness.stack("GET", harness.path(), who="demo:reader").raw
+    )
 
 
-def test_event_sink_receives_all_events_in_order(site: OrchestrationHarness) -> None:
+def test_event_sink_receives_all_events_in_order(harness: OrchestrationHarness) -> None:
     """The sink creates the queue before the stack's own resource for that queue does."""
     sinks = [{"type": "zaqar-queue", "target": name} for name in ("events", "own")]
     template = template_of(queue=resource("OS::Zaqar::Queue", "delay", name="own"))
     template["resources"] |= {"delay": heat_test_resource(action_wait_secs={"create": 5})}
     body = {"stack_name": "one", "template": template, "environment": {"event_sinks": sinks}}
-    site.stack("POST", "/stacks", body)
-    site.run(site.stack_worker.run_until_idle())
-    assert "own" in queue_names(site)
-    assert site.made()["stack_status"] == "CREATE_COMPLETE"
-    assert site.stack("GET", f"{site.path()}/environment").body["event_sinks"] == sinks
-    site.delete()
-    events = site.stack("GET", f"{site.path()}/events").body["events"]
-    assert [message["id"] for message in bodies(site, "events")] == [item["id"] for item in events]
+    harness.stack("POST", "/stacks", body)
+    harness.run(harness.stack_worker.run_until_idle())
+    assert "own" in queue_names(harness)
+    assert harness.wait_for_stack()["stack_status"] == "CREATE_COMPLETE"
+    assert harness.stack("GET", f"{harness.path()}/environment").body["event_sinks"] == sinks
+    harness.delete()
+    events = harness.stack("GET", f"{harness.path()}/events").body["events"]
+    assert [message["id"] for message in bodies(harness, "events")] == [
+        item["id"] for item in events
+    ]
     assert len(events) == 12
     body["environment"] = {"event_sinks": [{"type": "kafka", "target": "a"}]}
-    assert site.stack("POST", "/stacks", body).status == 400
+    assert harness.stack("POST", "/stacks", body).status == 400
 
 
 def test_guest_signals_and_receives_deployments_through_zaqar(
     identity: OrchestrationHarness,
 ) -> None:
-    site, messaging = identity, identity.stackd.messaging
+    harness, messaging = identity, identity.stackd.messaging
     box = server(user_data_format="SOFTWARE_CONFIG", software_config_transport="ZAQAR_MESSAGE")
     by_zaqar = {"signal_transport": "ZAQAR_SIGNAL"}
     template = template_of(
@@ -211,49 +220,49 @@ def test_guest_signals_and_receives_deployments_through_zaqar(
         handle=resource("OS::Heat::WaitConditionHandle", **by_zaqar),
         wait=resource("OS::Heat::WaitCondition", handle={"get_resource": "handle"}, timeout=900),
     )
-    site.stack("POST", "/stacks", {"stack_name": "one", "template": template})
-    assert site.stack("GET", f"{site.path()}/resources/box/metadata").body == {"metadata": {}}
-    assert site.stack("GET", f"{site.path()}/resources/other/metadata").status == 404
+    harness.stack("POST", "/stacks", {"stack_name": "one", "template": template})
+    assert harness.stack("GET", f"{harness.path()}/resources/box/metadata").body == {"metadata": {}}
+    assert harness.stack("GET", f"{harness.path()}/resources/other/metadata").status == 404
     for _ in range(3):  # The server boots, and the deployment starts.
-        site.run_until_idle()
-        site.look()
-    site.run(site.stack_worker.run_until_idle())
-    metadata = site.stack("GET", f"{site.path()}/resources/box/metadata").body["metadata"]
+        harness.run_until_idle()
+        harness.reconcile()
+    harness.run(harness.stack_worker.run_until_idle())
+    metadata = harness.stack("GET", f"{harness.path()}/resources/box/metadata").body["metadata"]
     agent = metadata["os-collect-config"]["zaqar"]
     assert agent["project_id"] == companion_project_id(PROJECTS["demo"])
-    (deployment,) = bodies(site, agent["queue_id"], agent)[-1]["deployments"]
+    (deployment,) = bodies(harness, agent["queue_id"], agent)[-1]["deployments"]
     inputs = {item["name"].removeprefix("deploy_"): item["value"] for item in deployment["inputs"]}
-    site.run(messaging.post(inputs, inputs["queue_id"], [{"deploy_stdout": "done"}], 60))
-    handle = json.loads(site.resources()["handle"]["attributes"]["signal"])
-    site.run(messaging.post(handle, handle["queue_id"], ["invalid", {"data": "ready"}], 60))
-    assert site.made()["stack_status"] == "CREATE_COMPLETE"
-    assert site.told() == {"data": '{"1":"ready"}', "out": "done"}
+    harness.run(messaging.post(inputs, inputs["queue_id"], [{"deploy_stdout": "done"}], 60))
+    handle = json.loads(harness.resources()["handle"]["attributes"]["signal"])
+    harness.run(messaging.post(handle, handle["queue_id"], ["invalid", {"data": "ready"}], 60))
+    assert harness.wait_for_stack()["stack_status"] == "CREATE_COMPLETE"
+    assert harness.outputs() == {"data": '{"1":"ready"}', "out": "done"}
     for name in ("handle", "box/metadata"):
-        reply = site.stack("GET", f"{site.path()}/resources/{name}", who="demo:reader")
+        reply = harness.stack("GET", f"{harness.path()}/resources/{name}", who="demo:reader")
         assert (reply.status, b"rsw1." in reply.raw) == (200, False)
-    assert site.delete() == "DELETE_COMPLETE"
-    assert site.run(messaging.users.user_ids(PROJECTS["demo"])) == []
-    assert site.run(messaging.zaqar(agent, "GET", ""))["queues"] == []
+    assert harness.delete() == "DELETE_COMPLETE"
+    assert harness.run(messaging.users.user_ids(PROJECTS["demo"])) == []
+    assert harness.run(messaging.zaqar(agent, "GET", ""))["queues"] == []
 
 
-def test_update_repairs_a_named_topic_whose_creation_failed(site: OrchestrationHarness) -> None:
+def test_update_repairs_a_named_topic_whose_creation_failed(harness: OrchestrationHarness) -> None:
     def template(endpoint: str) -> dict[str, Any]:
         inline = [{"Protocol": "https", "Endpoint": endpoint}]
         return template_of(topic=resource("AWS::SNS::Topic", TopicName="a", Subscription=inline))
 
-    assert site.make(template("not a URL"))["stack_status"] == "CREATE_FAILED"
-    assert len(sns(site, "ListTopics")["Topics"]) == 1
-    assert site.change(template(HOOK))["stack_status"] == "UPDATE_COMPLETE"
-    (subscription,) = site.queues.subscriptions(PROJECTS["demo"])
+    assert harness.create(template("not a URL"))["stack_status"] == "CREATE_FAILED"
+    assert len(sns(harness, "ListTopics")["Topics"]) == 1
+    assert harness.change(template(HOOK))["stack_status"] == "UPDATE_COMPLETE"
+    (subscription,) = harness.queues.subscriptions(PROJECTS["demo"])
     assert subscription.endpoint == HOOK
-    assert site.delete() == "DELETE_COMPLETE"
-    assert not sns(site, "ListTopics").get("Topics")
+    assert harness.delete() == "DELETE_COMPLETE"
+    assert not sns(harness, "ListTopics").get("Topics")
 
 
 def test_queues_are_rejected_until_all_nodes_are_upgraded(
-    site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
+    harness: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setitem(vars(site.stackd.messaging), "is_format_active", lambda: False)
+    monkeypatch.setitem(vars(harness.stackd.messaging), "is_format_active", lambda: False)
     handle = resource("OS::Heat::WaitConditionHandle", signal_transport="ZAQAR_SIGNAL")
     group = resource("OS::Heat::ResourceGroup", resource_def={"type": "AWS::SQS::Queue"})
     plain = template_of(a=resource("OS::Heat::WaitConditionHandle"))
@@ -263,6 +272,6 @@ def test_queues_are_rejected_until_all_nodes_are_upgraded(
         {"template": template_of(a=group)},
         {"template": plain, "environment": sinks},
     ):
-        reply = site.stack("POST", "/stacks", {"stack_name": "one", **body})
+        reply = harness.stack("POST", "/stacks", {"stack_name": "one", **body})
         assert (reply.status, b"shared format 5" in reply.raw) == (400, True)
-    assert site.make(plain)["stack_status"] == "CREATE_COMPLETE"
+    assert harness.create(plain)["stack_status"] == "CREATE_COMPLETE"

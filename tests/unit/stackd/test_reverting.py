@@ -39,70 +39,73 @@ def failing(template: dict[str, Any]) -> dict[str, Any]:
 
 
 def fail_and_revert(
-    site: OrchestrationHarness, original: Any, changed: Any, *, rolls_back: bool
+    harness: OrchestrationHarness, original: Any, changed: Any, *, rolls_back: bool
 ) -> None:
-    stack = site.change(failing(changed), disable_rollback=not rolls_back)
+    stack = harness.change(failing(changed), disable_rollback=not rolls_back)
     assert stack["stack_status"] == ("ROLLBACK_COMPLETE" if rolls_back else "UPDATE_FAILED")
-    assert site.change(original)["stack_status"] == "UPDATE_COMPLETE"
+    assert harness.change(original)["stack_status"] == "UPDATE_COMPLETE"
 
 
 @pytest.mark.parametrize("rolls_back", [False, True])
 @pytest.mark.parametrize("policies", [("REPLACE", "IGNORE"), ("IGNORE", "REPLACE")])
 def test_server_survives_a_changed_user_data_policy(
-    site: OrchestrationHarness, policies: tuple[str, str], rolls_back: bool
+    harness: OrchestrationHarness, policies: tuple[str, str], rolls_back: bool
 ) -> None:
     original, changed = (
         template_of(vm=server(user_data=policy, user_data_update_policy=policy))
         for policy in policies
     )
-    created = completed_ids(site, site.make(original))
-    fail_and_revert(site, original, changed, rolls_back=rolls_back)
-    assert completed_ids(site, site.made()) == created
+    created = completed_ids(harness, harness.create(original))
+    fail_and_revert(harness, original, changed, rolls_back=rolls_back)
+    assert completed_ids(harness, harness.wait_for_stack()) == created
 
 
 @pytest.mark.parametrize("rolls_back", [False, True])
 @pytest.mark.parametrize("is_rolling", [False, True])
 def test_members_survive_a_changed_rolling_update_policy(
-    site: OrchestrationHarness, is_rolling: bool, rolls_back: bool
+    harness: OrchestrationHarness, is_rolling: bool, rolls_back: bool
 ) -> None:
     original = instance_group("a", 1, rolling=is_rolling)
-    site.make(original)
-    created = member_ids(site, MEMBER)
+    harness.create(original)
+    created = member_ids(harness, MEMBER)
     changed = instance_group("b", 1, rolling=not is_rolling)
-    fail_and_revert(site, original, changed, rolls_back=rolls_back)
-    assert member_ids(site, MEMBER) == created
+    fail_and_revert(harness, original, changed, rolls_back=rolls_back)
+    assert member_ids(harness, MEMBER) == created
 
 
-def test_rollback_to_a_name_that_no_longer_identifies_the_image(site: OrchestrationHarness) -> None:
+def test_rollback_to_a_name_that_no_longer_identifies_the_image(
+    harness: OrchestrationHarness,
+) -> None:
     def template(image: str) -> dict[str, Any]:
         return template_of(disk=resource(DISK["type"], size=1, image=image))
 
-    name = call_service(site, "GET", f"/image/v2/images/{IMAGE}")["name"]
-    created = completed_ids(site, site.make(template(name)))
-    site.change(failing(template(IMAGE)))
-    duplicate = call_service(site, "POST", "/image/v2/images", {"name": name})
+    name = call_service(harness, "GET", f"/image/v2/images/{IMAGE}")["name"]
+    created = completed_ids(harness, harness.create(template(name)))
+    harness.change(failing(template(IMAGE)))
+    duplicate = call_service(harness, "POST", "/image/v2/images", {"name": name})
     try:
-        assert completed_ids(site, site.change(template(name))) == created
+        assert completed_ids(harness, harness.change(template(name))) == created
     finally:
-        call_service(site, "DELETE", f"/image/v2/images/{duplicate['id']}")
+        call_service(harness, "DELETE", f"/image/v2/images/{duplicate['id']}")
 
 
 @root_and_nested
 def test_rollback_does_not_finish_a_cancelled_deletion(
-    site: OrchestrationHarness, is_within: bool
+    harness: OrchestrationHarness, is_within: bool
 ) -> None:
     original = disk_template(0, is_within)
-    site.make(original)
-    contents, volumes = write_volumes(site, "used"), volume_ids(site)
+    harness.create(original)
+    contents, volumes = write_volumes(harness, "used"), volume_ids(harness)
     start_update(
-        site, template_of(wait=slow_resource(200), **({"it": nested_stack()} if is_within else {}))
+        harness,
+        template_of(wait=slow_resource(200), **({"it": nested_stack()} if is_within else {})),
     )
-    assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
-    fail_and_revert(site, original, original, rolls_back=True)
-    assert (read_volumes(site), volume_ids(site)) == (contents, volumes)
+    assert cancel(harness, "cancel_without_rollback") == "UPDATE_FAILED"
+    fail_and_revert(harness, original, original, rolls_back=True)
+    assert (read_volumes(harness), volume_ids(harness)) == (contents, volumes)
 
 
-def test_scaling_does_not_resume_a_cancelled_update(site: OrchestrationHarness) -> None:
+def test_scaling_does_not_resume_a_cancelled_update(harness: OrchestrationHarness) -> None:
     scaling = {
         "group": resource(
             "OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=heat_test_resource()
@@ -114,39 +117,42 @@ def test_scaling_does_not_resume_a_cancelled_update(site: OrchestrationHarness) 
             scaling_adjustment=1,
         ),
     }
-    site.make(template_of(disk=DISK, **scaling))
-    volumes = volume_ids(site)
-    start_update(site, template_of(wait=slow_resource(200), **scaling))
-    assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
-    site.stack("POST", f"{site.path()}/resources/grow/signal", {})
-    assert (site.made()["stack_status"], volume_ids(site)) == ("UPDATE_FAILED", volumes)
+    harness.create(template_of(disk=DISK, **scaling))
+    volumes = volume_ids(harness)
+    start_update(harness, template_of(wait=slow_resource(200), **scaling))
+    assert cancel(harness, "cancel_without_rollback") == "UPDATE_FAILED"
+    harness.stack("POST", f"{harness.path()}/resources/grow/signal", {})
+    assert (harness.wait_for_stack()["stack_status"], volume_ids(harness)) == (
+        "UPDATE_FAILED",
+        volumes,
+    )
 
 
 @pytest.mark.parametrize("hook", ["pre-delete", "post-delete"])
 def test_hook_of_a_dropped_nested_resource_can_be_cleared(
-    site: OrchestrationHarness, hook: str
+    harness: OrchestrationHarness, hook: str
 ) -> None:
     environment = {"resource_registry": {"resources": {"it": {"old": {"hooks": hook}}}}}
     nested_id = completed_ids(
-        site, site.make(template_of(it=nested_stack(old=heat_test_resource())))
+        harness, harness.create(template_of(it=nested_stack(old=heat_test_resource())))
     )["it"]
     body = {"template": template_of(it=nested_stack()), "environment": environment}
-    assert site.stack("PUT", site.path(), body).status == 202
-    site.look()
-    path = site.path(site.resources()["it"]["attributes"]["stack_name"])
+    assert harness.stack("PUT", harness.path(), body).status == 202
+    harness.reconcile()
+    path = harness.path(harness.resources()["it"]["attributes"]["stack_name"])
     assert path.endswith(nested_id)
-    listed = site.stack("GET", f"{path}/resources").body["resources"]
+    listed = harness.stack("GET", f"{path}/resources").body["resources"]
     assert [row["resource_name"] for row in listed] == ["old"]
-    assert site.stack("POST", f"{path}/resources/old/signal", {"unset_hook": hook}).status == 200
-    assert site.made()["stack_status"] == "UPDATE_COMPLETE"
+    assert harness.stack("POST", f"{path}/resources/old/signal", {"unset_hook": hook}).status == 200
+    assert harness.wait_for_stack()["stack_status"] == "UPDATE_COMPLETE"
 
 
 def test_a_rollback_does_not_replace_a_server_that_was_resized_in_place(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
     """The disk has grown, so the rollback fails. It must not fall back to a replacement."""
     original = template_of(vm=server(flavor="f1", flavor_update_policy="REPLACE"))
-    before = completed_ids(site, site.make(original, disable_rollback=False))
+    before = completed_ids(harness, harness.create(original, disable_rollback=False))
     failing = template_of(vm=server(flavor="f2"), bad=heat_test_resource("vm", fail=True))
-    assert "a disk cannot shrink" in site.change(failing)["stack_status_reason"]
-    assert completed_ids(site, site.change(template_of(vm=server(flavor="f2")))) == before
+    assert "a disk cannot shrink" in harness.change(failing)["stack_status_reason"]
+    assert completed_ids(harness, harness.change(template_of(vm=server(flavor="f2")))) == before

@@ -21,13 +21,13 @@ from tests.support.orchestration_harness import (
 )
 
 
-def test_reader_gets_no_signal_url_secret(site: OrchestrationHarness) -> None:
+def test_reader_gets_no_signal_url_secret(harness: OrchestrationHarness) -> None:
     """The secret is masked in both outputs and attributes."""
     handle = resource("OS::Heat::WaitConditionHandle")
-    site.make(template_of({"where": {"get_attr": ["handle", "endpoint"]}}, handle=handle))
+    harness.create(template_of({"where": {"get_attr": ["handle", "endpoint"]}}, handle=handle))
     for path in ("", "/outputs/where", "/resources/handle", "/resources?with_detail=1"):
         bodies = {
-            caller: str(site.stack("GET", site.path() + path, who=caller).body)
+            caller: str(harness.stack("GET", harness.path() + path, who=caller).body)
             for caller in ("demo", "demo:reader")
         }
         assert "rsw1." in bodies["demo"]
@@ -35,7 +35,7 @@ def test_reader_gets_no_signal_url_secret(site: OrchestrationHarness) -> None:
         assert "rsw1." not in bodies["demo:reader"]
 
 
-def test_signal_url_is_masked_inside_base64(site: OrchestrationHarness) -> None:
+def test_signal_url_is_masked_inside_base64(harness: OrchestrationHarness) -> None:
     """User data is nearly always base64, and its parts may be encoded again."""
     script = {"Fn::Join": ["", ["#!/bin/sh\ncurl '", {"get_attr": ["handle", "endpoint"]}, "'\n"]]}
     once = {"Fn::Base64": script}
@@ -43,11 +43,11 @@ def test_signal_url_is_masked_inside_base64(site: OrchestrationHarness) -> None:
         {"once": once, "twice": {"Fn::Base64": {"Fn::Join": ["", ["parts:", once]]}}},
         handle=resource("OS::Heat::WaitConditionHandle"),
     )
-    site.make({**template, "heat_template_version": "2013-05-23"})
+    harness.create({**template, "heat_template_version": "2013-05-23"})
     values = {
         caller: [
             output["output_value"]
-            for output in site.stack("GET", site.path(), who=caller).body["stack"]["outputs"]
+            for output in harness.stack("GET", harness.path(), who=caller).body["stack"]["outputs"]
         ]
         for caller in ("demo", "demo:reader")
     }
@@ -56,7 +56,7 @@ def test_signal_url_is_masked_inside_base64(site: OrchestrationHarness) -> None:
 
 
 def test_hidden_parameters_and_environment_files_stay_hidden(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
     """The source of the value does not matter."""
     template = template_of(one=heat_test_resource())
@@ -65,13 +65,13 @@ def test_hidden_parameters_and_environment_files_stay_hidden(
     }
     files = {"more.yaml": "parameters: {a: secret}", "text": "kept"}
     environment = {"parameters": {"b": "secret"}, "parameter_defaults": {"c": "secret"}}
-    site.make(template, files=files, environment_files=["more.yaml"], environment=environment)
+    harness.create(template, files=files, environment_files=["more.yaml"], environment=environment)
     for path in ("", "/environment", "/files"):
-        assert "secret" not in str(site.stack("GET", site.path() + path).body)
-    assert site.stack("GET", f"{site.path()}/files").body == {"text": "kept"}
+        assert "secret" not in str(harness.stack("GET", harness.path() + path).body)
+    assert harness.stack("GET", f"{harness.path()}/files").body == {"text": "kept"}
 
 
-def test_restricted_credentials_cannot_create_stacks(site: OrchestrationHarness) -> None:
+def test_restricted_credentials_cannot_create_stacks(harness: OrchestrationHarness) -> None:
     """A stack acts with full member rights, which such a credential lacks."""
     body = {"stack_name": "one", "template": template_of(one=heat_test_resource())}
     unrestricted = Identity(
@@ -84,57 +84,59 @@ def test_restricted_credentials_cannot_create_stacks(site: OrchestrationHarness)
     with_access_rules = msgspec.structs.replace(unrestricted, access_limited=True)
     with_trust = msgspec.structs.replace(unrestricted, trust_id="t")
     for identity, status in ((with_access_rules, 403), (with_trust, 403), (unrestricted, 201)):
-        context = RequestContext(site.stackd.policy, identity)
+        context = RequestContext(harness.stackd.policy, identity)
         path = f"/orchestration/v1/{PROJECTS['demo']}/stacks"
-        assert site.run(site.service.apps.request(context, "POST", path, body))[0] == status
-    store_template(site, "demo", b"heat_template_version: rocky", "t")
+        assert harness.run(harness.service.apps.request(context, "POST", path, body))[0] == status
+    store_template(harness, "demo", b"heat_template_version: rocky", "t")
     by_url = {"template_url": "http://cloud.test:8080/demo-box/t"}
     # They cannot read a template object either.
     for identity, status in ((with_access_rules, 400), (with_trust, 400), (unrestricted, 200)):
-        context = RequestContext(site.stackd.policy, identity)
+        context = RequestContext(harness.stackd.policy, identity)
         path = f"/orchestration/v1/{PROJECTS['demo']}/validate"
-        assert site.run(site.service.apps.request(context, "POST", path, by_url))[0] == status
+        assert harness.run(harness.service.apps.request(context, "POST", path, by_url))[0] == status
 
 
-def test_software_config_of_another_project_is_not_resolved(site: OrchestrationHarness) -> None:
+def test_software_config_of_another_project_is_not_resolved(harness: OrchestrationHarness) -> None:
     """Its ID is treated as plain text."""
     config = {"name": "c", "config": "#!/bin/sh\nsecret", "group": "script"}
-    foreign_config = site.stack("POST", "/software_configs", config, who="other").body[
+    foreign_config = harness.stack("POST", "/software_configs", config, who="other").body[
         "software_config"
     ]
     mime = resource("OS::Heat::MultipartMime", parts=[{"config": foreign_config["id"]}])
-    site.make(template_of({"text": {"get_attr": ["mime", "config"]}}, mime=mime))
-    assert foreign_config["id"] in site.told()["text"]
-    assert "secret" not in site.told()["text"]
+    harness.create(template_of({"text": {"get_attr": ["mime", "config"]}}, mime=mime))
+    assert foreign_config["id"] in harness.outputs()["text"]
+    assert "secret" not in harness.outputs()["text"]
 
 
-def test_key_pair_of_another_user_is_not_deleted(site: OrchestrationHarness) -> None:
+def test_key_pair_of_another_user_is_not_deleted(harness: OrchestrationHarness) -> None:
     """Key pair names are per user, and a new stack owner may have the same name."""
-    site.make(template_of(key=resource("OS::Nova::KeyPair", name="mine", save_private_key=True)))
-    attributes = site.resources()["key"]["attributes"]
+    harness.create(
+        template_of(key=resource("OS::Nova::KeyPair", name="mine", save_private_key=True))
+    )
+    attributes = harness.resources()["key"]["attributes"]
     assert attributes["private_key"].startswith("-----BEGIN")
-    (listed,) = site.call("GET", "/os-keypairs").body["keypairs"]
+    (listed,) = harness.call("GET", "/os-keypairs").body["keypairs"]
     assert listed["keypair"]["public_key"] == attributes["public_key"]
     body = {"keypair": {"name": "mine", "public_key": attributes["public_key"]}}
-    assert site.call("POST", "/os-keypairs", body, who="demo:admin").status == 201
-    site.stack("DELETE", site.path(), who="demo:admin")
-    assert site.made()["stack_status"] == "DELETE_COMPLETE"
+    assert harness.call("POST", "/os-keypairs", body, who="demo:admin").status == 201
+    harness.stack("DELETE", harness.path(), who="demo:admin")
+    assert harness.wait_for_stack()["stack_status"] == "DELETE_COMPLETE"
     for caller in ("demo", "demo:admin"):
-        assert len(site.call("GET", "/os-keypairs", who=caller).body["keypairs"]) == 1
-        site.call("DELETE", "/os-keypairs/mine", who=caller)
+        assert len(harness.call("GET", "/os-keypairs", who=caller).body["keypairs"]) == 1
+        harness.call("DELETE", "/os-keypairs/mine", who=caller)
 
 
-def test_a_key_pair_may_be_a_certificate(site: OrchestrationHarness) -> None:
+def test_a_key_pair_may_be_a_certificate(harness: OrchestrationHarness) -> None:
     """The certificate is generated if the template supplies none."""
     properties = {"name": "windows", "type": "x509"}
-    stack = site.make(template_of(key=resource("OS::Nova::KeyPair", **properties)))
+    stack = harness.create(template_of(key=resource("OS::Nova::KeyPair", **properties)))
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    key_pair = site.call("GET", "/os-keypairs/windows").body["keypair"]
+    key_pair = harness.call("GET", "/os-keypairs/windows").body["keypair"]
     assert key_pair["type"] == "x509"
     assert "BEGIN CERTIFICATE" in key_pair["public_key"]
 
 
-def test_malformed_templates_return_400(site: OrchestrationHarness) -> None:
+def test_malformed_templates_return_400(harness: OrchestrationHarness) -> None:
     definition: dict[str, Any] = heat_test_resource()
     deep: Any = "x"
     for _ in range(100):
@@ -153,24 +155,24 @@ def test_malformed_templates_return_400(site: OrchestrationHarness) -> None:
     for template in malformed:
         text = json.dumps(template)
         for path, body in (("/stacks", {"stack_name": "one"}), ("/validate", {})):
-            reply = site.stack("POST", path, {**body, "template": text})
+            reply = harness.stack("POST", path, {**body, "template": text})
             assert reply.status == 400, (path, text[:200], reply)
 
 
-def test_immutable_parameter_cannot_be_updated(site: OrchestrationHarness) -> None:
+def test_immutable_parameter_cannot_be_updated(harness: OrchestrationHarness) -> None:
     """Other parameters can still change."""
     template = template_of(one=heat_test_resource())
     template["parameters"] = {
         "a": {"type": "string", "immutable": True},
         "b": {"type": "string"},
     }
-    site.make(template, parameters={"a": "1", "b": "1"})
+    harness.create(template, parameters={"a": "1", "b": "1"})
     for name, status in (("a", 400), ("b", 202)):
         body = {"parameters": {name: "2"}}
-        assert site.stack("PATCH", site.path(), body).status == status
+        assert harness.stack("PATCH", harness.path(), body).status == status
 
 
-def test_misspelt_attribute_is_rejected_with_a_suggestion(site: OrchestrationHarness) -> None:
+def test_misspelt_attribute_is_rejected_with_a_suggestion(harness: OrchestrationHarness) -> None:
     """This covers outputs, properties and the outputs of nested templates."""
     net = resource("OS::Neutron::Net")
     inner = json.dumps(template_of({"word": "a"}, one=heat_test_resource()))
@@ -184,28 +186,28 @@ def test_misspelt_attribute_is_rejected_with_a_suggestion(site: OrchestrationHar
             ),
         ):
             body = {"template": template, "files": {"inner.yaml": inner}}
-            reply = site.stack("POST", "/stacks", {"stack_name": "one", **body})
+            reply = harness.stack("POST", "/stacks", {"stack_name": "one", **body})
             assert reply.status == 400
             assert reply.body["error"]["type"] == "InvalidTemplateAttribute"
             assert f"did you mean {suggestion}?" in reply.body["explanation"]
 
 
-def test_restore_makes_the_requester_the_stack_owner(site: OrchestrationHarness) -> None:
+def test_restore_makes_the_requester_the_stack_owner(harness: OrchestrationHarness) -> None:
     """The snapshot's template must not run with the previous owner's rights."""
     body = {"stack_name": "one", "template": template_of(one=heat_test_resource())}
-    assert site.stack("POST", "/stacks", body, who="demo:admin").status == 201
-    site.finish()
-    path = f"{site.path()}/snapshots"
-    snapshot_id = site.stack("POST", path, {}, who="demo:admin").body["id"]
-    site.finish()
-    site.change(template_of(one=heat_test_resource(value="b")))
-    assert site.show_stack()["stack_owner"] == "demo"
-    assert site.stack("POST", f"{path}/{snapshot_id}/restore", who="demo:admin").status == 202
-    assert site.made()["stack_status"] == "RESTORE_COMPLETE"
-    assert site.show_stack()["stack_owner"] == "demo:admin"
+    assert harness.stack("POST", "/stacks", body, who="demo:admin").status == 201
+    harness.finish()
+    path = f"{harness.path()}/snapshots"
+    snapshot_id = harness.stack("POST", path, {}, who="demo:admin").body["id"]
+    harness.finish()
+    harness.change(template_of(one=heat_test_resource(value="b")))
+    assert harness.show_stack()["stack_owner"] == "demo"
+    assert harness.stack("POST", f"{path}/{snapshot_id}/restore", who="demo:admin").status == 202
+    assert harness.wait_for_stack()["stack_status"] == "RESTORE_COMPLETE"
+    assert harness.show_stack()["stack_owner"] == "demo:admin"
 
 
-def test_nested_stacks_hide_the_parent_hidden_values(site: OrchestrationHarness) -> None:
+def test_nested_stacks_hide_the_parent_hidden_values(harness: OrchestrationHarness) -> None:
     """The value appears in their templates, parameters and service errors."""
     word, secret = {"get_param": "word"}, "sekrit-word"
     inner = template_of(one=heat_test_resource(value={"get_param": "given"}))
@@ -226,39 +228,41 @@ def test_nested_stacks_hide_the_parent_hidden_values(site: OrchestrationHarness)
     )
     template["parameters"] = {"word": {"type": "string", "hidden": True}}
     files = {"inner.yaml": json.dumps(inner)}
-    site.make(template, files=files, parameters={"word": secret})
-    all_stacks = site.stack("GET", "/stacks?show_nested=1").body["stacks"]
+    harness.create(template, files=files, parameters={"word": secret})
+    all_stacks = harness.stack("GET", "/stacks?show_nested=1").body["stacks"]
     assert len(all_stacks) == 6
     for stack in all_stacks:
         path = f"/stacks/{stack['stack_name']}/{stack['id']}"
         for part in ("", "/template", "/environment", "/events"):
-            assert secret not in str(site.stack("GET", path + part).body), (stack, part)
+            assert secret not in str(harness.stack("GET", path + part).body), (stack, part)
         for action in ("DescribeStacks", "GetTemplate", "DescribeStackEvents"):
-            assert secret not in str(site.aws(action, StackName=stack["id"]))
+            assert secret not in str(harness.aws(action, StackName=stack["id"]))
 
 
-def test_access_rules_cannot_be_bypassed_through_a_stack(site: OrchestrationHarness) -> None:
+def test_access_rules_cannot_be_bypassed_through_a_stack(harness: OrchestrationHarness) -> None:
     """A credential limited to this API gets no console URL or other data from other services."""
     server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
-    site.make(template_of({"urls": {"get_attr": ["one", "console_urls"]}}, one=server))
+    harness.create(template_of({"urls": {"get_attr": ["one", "console_urls"]}}, one=server))
     size = {
         "type": "string",
         "default": "none",
         "constraints": [{"custom_constraint": "nova.flavor"}],
     }
     body = {"template": template_of() | {"parameters": {"size": size}}}
-    path = f"/orchestration/v1/{PROJECTS['demo']}{site.path()}"
+    path = f"/orchestration/v1/{PROJECTS['demo']}{harness.path()}"
     for has_access_rules in (False, True):
         identity = msgspec.structs.replace(
             on_behalf(PROJECTS["demo"], "u"), access_limited=has_access_rules
         )
-        context = RequestContext(site.stackd.policy, identity)
-        _, response = site.run(site.service.apps.request(context, "GET", path))
+        context = RequestContext(harness.stackd.policy, identity)
+        _, response = harness.run(harness.service.apps.request(context, "GET", path))
         assert ("token=" in str(response)) != has_access_rules
-        status, _ = site.run(site.service.apps.request(context, "PUT", f"{path}/preview", body))
+        status, _ = harness.run(
+            harness.service.apps.request(context, "PUT", f"{path}/preview", body)
+        )
         assert status == (200 if has_access_rules else 400)
         converge_body = {"template": template_of(), "converge": True}
-        status, _ = site.run(
-            site.service.apps.request(context, "PUT", f"{path}/preview", converge_body)
+        status, _ = harness.run(
+            harness.service.apps.request(context, "PUT", f"{path}/preview", converge_body)
         )
         assert status == (403 if has_access_rules else 200)

@@ -29,49 +29,52 @@ from tests.unit.stackd.templates import disk_template
 @root_and_nested
 @pytest.mark.parametrize("last", [1, 2])
 def test_rollback_after_a_cancelled_update(
-    site: OrchestrationHarness, is_within: bool, last: int
+    harness: OrchestrationHarness, is_within: bool, last: int
 ) -> None:
     """The cancelled update's volume stays in use. The original stays until an update succeeds."""
-    site.make(disk_template(0, is_within))
-    original = volume_ids(site)
-    start_update(site, disk_template(1, is_within, slow=slow_resource(50)))
-    assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
-    contents, disks = write_volumes(site, "used"), disk_ids(site)
+    harness.create(disk_template(0, is_within))
+    original = volume_ids(harness)
+    start_update(harness, disk_template(1, is_within, slow=slow_resource(50)))
+    assert cancel(harness, "cancel_without_rollback") == "UPDATE_FAILED"
+    contents, disks = write_volumes(harness, "used"), disk_ids(harness)
     start_update(
-        site, disk_template(last, is_within, slow=slow_resource(50), more=slow_resource(50))
+        harness, disk_template(last, is_within, slow=slow_resource(50), more=slow_resource(50))
     )
-    assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
-    assert (read_volumes(site), volume_ids(site)) == (contents, disks | original)
+    assert cancel(harness, "cancel_update") == "ROLLBACK_COMPLETE"
+    assert (read_volumes(harness), volume_ids(harness)) == (contents, disks | original)
 
 
 @root_and_nested
-def test_rollback_after_a_superseded_update(site: OrchestrationHarness, is_within: bool) -> None:
-    site.make(disk_template(0, is_within), disable_rollback=False)
-    contents, disks = write_volumes(site, "used"), disk_ids(site)
-    start_update(site, disk_template(1, is_within, slow=slow_resource(50)))
-    failed = site.change(disk_template(2, is_within, bad=heat_test_resource("disk", fail=True)))
+def test_rollback_after_a_superseded_update(harness: OrchestrationHarness, is_within: bool) -> None:
+    harness.create(disk_template(0, is_within), disable_rollback=False)
+    contents, disks = write_volumes(harness, "used"), disk_ids(harness)
+    start_update(harness, disk_template(1, is_within, slow=slow_resource(50)))
+    failed = harness.change(disk_template(2, is_within, bad=heat_test_resource("disk", fail=True)))
     assert failed["stack_status"] == "ROLLBACK_COMPLETE"
-    assert (read_volumes(site), volume_ids(site)) == (contents, disks)
+    assert (read_volumes(harness), volume_ids(harness)) == (contents, disks)
 
 
-def test_nested_stack_stops_a_cancelled_update(site: OrchestrationHarness) -> None:
+def test_nested_stack_stops_a_cancelled_update(harness: OrchestrationHarness) -> None:
     """If it continued while waiting for its rollback, it would delete its volume."""
     first = slow_resource(50, action="update", value="a")
-    site.make(template_of(first=first, it=nested_stack(disk=DISK) | {"depends_on": "first"}))
-    contents = write_volumes(site, "used")
+    harness.create(template_of(first=first, it=nested_stack(disk=DISK) | {"depends_on": "first"}))
+    contents = write_volumes(harness, "used")
     other = nested_stack(
         wait=slow_resource(5), disk=resource(DISK["type"], "wait", size=1, image=IMAGE)
     )
-    start_update(site, template_of(first=heat_test_resource(value="b"), it=other))
-    assert (cancel(site, "cancel_update"), read_volumes(site)) == ("ROLLBACK_COMPLETE", contents)
+    start_update(harness, template_of(first=heat_test_resource(value="b"), it=other))
+    assert (cancel(harness, "cancel_update"), read_volumes(harness)) == (
+        "ROLLBACK_COMPLETE",
+        contents,
+    )
 
 
 def test_rollback_restores_the_volume_of_a_completed_nested_stack(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
-    site.make(disk_template(0, is_within=True), disable_rollback=False)
-    contents = write_volumes(site, "used")
-    disks, template = disk_ids(site), disk_template(1, is_within=True)
+    harness.create(disk_template(0, is_within=True), disable_rollback=False)
+    contents = write_volumes(harness, "used")
+    disks, template = disk_ids(harness), disk_template(1, is_within=True)
     template["resources"]["bad"] = heat_test_resource("it", fail=True)
-    assert site.change(template)["stack_status"] == "ROLLBACK_COMPLETE"
-    assert (read_volumes(site), volume_ids(site)) == (contents, disks)
+    assert harness.change(template)["stack_status"] == "ROLLBACK_COMPLETE"
+    assert (read_volumes(harness), volume_ids(harness)) == (contents, disks)

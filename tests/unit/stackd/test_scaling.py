@@ -27,46 +27,46 @@ def scaling_template(**more: Any) -> dict[str, Any]:
     )
 
 
-def send_signal(site: OrchestrationHarness, path: str) -> int:
+def send_signal(harness: OrchestrationHarness, path: str) -> int:
     """Signal the scaling policy and return the response status."""
-    return site.stack("POST", f"{path}/resources/more/signal", {}).status
+    return harness.stack("POST", f"{path}/resources/more/signal", {}).status
 
 
-def test_failed_scaling_reverts_to_the_previous_size(site: OrchestrationHarness) -> None:
+def test_failed_scaling_reverts_to_the_previous_size(harness: OrchestrationHarness) -> None:
     """Other resources are unaffected, and the next signal starts from that size."""
     template = scaling_template(fail="%index%")
     template["resources"]["keep"] = heat_test_resource()
-    site.make(template, disable_rollback=False)
-    original_id = site.resources()["keep"]["physical_resource_id"]
+    harness.create(template, disable_rollback=False)
+    original_id = harness.resources()["keep"]["physical_resource_id"]
     for _ in range(2):
-        assert send_signal(site, site.path()) == 200
-        assert site.made()["stack_status"] == "ROLLBACK_COMPLETE"
-        assert site.told() == {"size": 1}
-    assert site.resources()["keep"]["physical_resource_id"] == original_id
+        assert send_signal(harness, harness.path()) == 200
+        assert harness.wait_for_stack()["stack_status"] == "ROLLBACK_COMPLETE"
+        assert harness.outputs() == {"size": 1}
+    assert harness.resources()["keep"]["physical_resource_id"] == original_id
 
 
-def test_signal_does_not_revive_a_stack_being_deleted(site: OrchestrationHarness) -> None:
+def test_signal_does_not_revive_a_stack_being_deleted(harness: OrchestrationHarness) -> None:
     """This holds during the parent's deletion and after that has failed."""
     inner = json.dumps(scaling_template())
     last = slow_resource(120, action="delete", depends_on="inner")
-    site.make(
+    harness.create(
         template_of(inner={"type": "inner.yaml"}, last=last),
         files={"inner.yaml": inner},
         timeout_mins=1,
     )
-    path = site.stack("GET", "/stacks?show_nested=1").body["stacks"]
+    path = harness.stack("GET", "/stacks?show_nested=1").body["stacks"]
     names = {stack["id"]: stack["stack_name"] for stack in path}
-    nested_id = site.resources()["inner"]["physical_resource_id"]
-    site.stack("DELETE", site.path())
-    site.look()
-    assert send_signal(site, f"/stacks/{names[nested_id]}/{nested_id}") == 400
-    assert site.made()["stack_status"] == "DELETE_FAILED"
-    assert send_signal(site, f"/stacks/{names[nested_id]}/{nested_id}") == 400
-    site.env.advance(120)
-    assert site.delete() == "DELETE_COMPLETE"
+    nested_id = harness.resources()["inner"]["physical_resource_id"]
+    harness.stack("DELETE", harness.path())
+    harness.reconcile()
+    assert send_signal(harness, f"/stacks/{names[nested_id]}/{nested_id}") == 400
+    assert harness.wait_for_stack()["stack_status"] == "DELETE_FAILED"
+    assert send_signal(harness, f"/stacks/{names[nested_id]}/{nested_id}") == 400
+    harness.env.advance(120)
+    assert harness.delete() == "DELETE_COMPLETE"
 
 
-def test_a_group_grows_and_shrinks_by_its_policies(site: OrchestrationHarness) -> None:
+def test_a_group_grows_and_shrinks_by_its_policies(harness: OrchestrationHarness) -> None:
     """The size stays within its bounds and survives a template update."""
     policy = {
         "auto_scaling_group_id": {"get_resource": "group"},
@@ -102,14 +102,14 @@ def test_a_group_grows_and_shrinks_by_its_policies(site: OrchestrationHarness) -
     def outputs_of(stack: dict[str, Any]) -> dict[str, Any]:
         return {output["output_key"]: output["output_value"] for output in stack["outputs"]}
 
-    first = outputs_of(site.make(template))
+    first = outputs_of(harness.create(template))
     assert first["size"] == 1
     for policy_name, size in (("up", 3), ("up", 3), ("down", 2)):
         path = first[policy_name].removeprefix("http://169.254.169.254")
-        assert site.call("POST", path, {}, who=None, prefix="/orchestration").status == 200
-        assert outputs_of(site.made())["size"] == size
+        assert harness.call("POST", path, {}, who=None, prefix="/orchestration").status == 200
+        assert outputs_of(harness.wait_for_stack())["size"] == size
     template["resources"]["more"] = {"type": "OS::Heat::TestResource"}
-    path = f"/stacks/one/{site.show_stack()['id']}"
-    assert site.stack("PATCH", path, {"template": template}).status == 202
-    updated = site.made()
+    path = f"/stacks/one/{harness.show_stack()['id']}"
+    assert harness.stack("PATCH", path, {"template": template}).status == 202
+    updated = harness.wait_for_stack()
     assert (updated["stack_status"], outputs_of(updated)["size"]) == ("UPDATE_COMPLETE", 2)

@@ -53,14 +53,14 @@ from tests.unit.stackd.templates import NEUTRON_PREFIX, server
     ],
 )
 def test_properties_that_would_be_ignored_are_rejected(
-    site: OrchestrationHarness, one: Any, words: str
+    harness: OrchestrationHarness, one: Any, words: str
 ) -> None:
     body = {"stack_name": "one", "template": template_of(one=one)}
     for path in ("/stacks", "/stacks/preview"):
-        reply = site.stack("POST", path, body)
+        reply = harness.stack("POST", path, body)
         assert reply.status == 400
         assert words in reply.body["error"]["message"]
-    validation = site.stack("POST", "/validate", body).body
+    validation = harness.stack("POST", "/validate", body).body
     assert words in str(validation.get("Warnings") or validation["error"]["message"])
 
 
@@ -77,7 +77,7 @@ def test_any_property_may_be_unresolved(name: str) -> None:
                 resource_type.validate_properties({**required, key: value}, "here")
 
 
-def test_rule_without_protocol_allows_only_tcp(site: OrchestrationHarness) -> None:
+def test_rule_without_protocol_allows_only_tcp(harness: OrchestrationHarness) -> None:
     """The AWS protocol -1 still allows all protocols."""
     group = {"get_resource": "group"}
     template = template_of(
@@ -85,22 +85,22 @@ def test_rule_without_protocol_allows_only_tcp(site: OrchestrationHarness) -> No
         rule=resource("OS::Neutron::SecurityGroupRule", security_group=group),
         every=resource("AWS::EC2::SecurityGroupIngress", GroupId=group, IpProtocol="-1"),
     )
-    physical_ids = completed_ids(site, site.make(template))
+    physical_ids = completed_ids(harness, harness.create(template))
     security_group = call_service(
-        site, "GET", f"{NEUTRON_PREFIX}/security-groups/{physical_ids['group']}"
+        harness, "GET", f"{NEUTRON_PREFIX}/security-groups/{physical_ids['group']}"
     )["security_group"]
     protocols = {rule["id"]: rule["protocol"] for rule in security_group["security_group_rules"]}
     assert (protocols[physical_ids["rule"]], protocols[physical_ids["every"]]) == ("tcp", None)
     assert security_group["stateful"] is False
 
 
-def test_value_resource_converts_to_its_declared_type(site: OrchestrationHarness) -> None:
+def test_value_resource_converts_to_its_declared_type(harness: OrchestrationHarness) -> None:
     definition = resource("OS::Heat::Value", value="a,b", type="comma_delimited_list")
-    site.make(template_of({"one": {"get_attr": ["one", "value"]}}, one=definition))
-    assert site.told() == {"one": ["a", "b"]}
+    harness.create(template_of({"one": {"get_attr": ["one", "value"]}}, one=definition))
+    assert harness.outputs() == {"one": ["a", "b"]}
 
 
-def test_optional_server_properties_are_applied(site: OrchestrationHarness) -> None:
+def test_optional_server_properties_are_applied(harness: OrchestrationHarness) -> None:
     """These include non-string metadata, files, tags, volume types and group rules."""
     disk = {"volume_size": "1", "volume_type": "__DEFAULT__", "delete_on_termination": "true"}
     template = template_of(
@@ -109,40 +109,40 @@ def test_optional_server_properties_are_applied(site: OrchestrationHarness) -> N
         tagged=server(networks=[{"network": NETWORK, "tag": "in"}], block_device_mapping_v2=[disk]),
         group=resource("OS::Nova::ServerGroup", rules={"max_server_per_host": 2}),
     )
-    physical_ids = completed_ids(site, site.make(template))
-    assert site.show(physical_ids["plain"])["metadata"] == {"n": "1", "l": '["a"]'}
-    assert site.show(physical_ids["alone"])["addresses"] == {}
-    (interface,) = site.call("GET", f"/servers/{physical_ids['tagged']}/os-interface").body[
+    physical_ids = completed_ids(harness, harness.create(template))
+    assert harness.show(physical_ids["plain"])["metadata"] == {"n": "1", "l": '["a"]'}
+    assert harness.show(physical_ids["alone"])["addresses"] == {}
+    (interface,) = harness.call("GET", f"/servers/{physical_ids['tagged']}/os-interface").body[
         "interfaceAttachments"
     ]
     assert interface["tag"] == "in"
-    group = site.call("GET", f"/os-server-groups/{physical_ids['group']}").body["server_group"]
+    group = harness.call("GET", f"/os-server-groups/{physical_ids['group']}").body["server_group"]
     assert group["rules"] == {"max_server_per_host": 2}
 
 
 def test_swap_and_ephemeral_disks_come_from_the_flavor(identity: OrchestrationHarness) -> None:
     """They are local disks, which are deleted with the server."""
-    site, sizes = identity, {"ram": 64, "vcpus": 1, "disk": 1, "swap": 1024, "ephemeral": 1}
+    harness, sizes = identity, {"ram": 64, "vcpus": 1, "disk": 1, "swap": 1024, "ephemeral": 1}
     disks = [{"swap_size": 512}, {"ephemeral_size": 1}]
     template = template_of(
         size=resource("OS::Nova::Flavor", **sizes),
         one=server(flavor={"get_resource": "size"}, block_device_mapping_v2=disks),
     )
-    physical_ids = completed_ids(site, site.make(template, who="demo:admin"))
-    assert site.show(physical_ids["one"])["os-extended-volumes:volumes_attached"] == []
+    physical_ids = completed_ids(harness, harness.create(template, who="demo:admin"))
+    assert harness.show(physical_ids["one"])["os-extended-volumes:volumes_attached"] == []
 
 
-def test_new_user_data_rebuilds_server_with_rebuild_policy(site: OrchestrationHarness) -> None:
+def test_new_user_data_rebuilds_server_with_rebuild_policy(harness: OrchestrationHarness) -> None:
     def template(text: str) -> dict[str, Any]:
         properties = {"user_data_update_policy": "REBUILD", "user_data_format": "RAW"}
         return template_of(one=server(user_data=text, **properties))
 
-    physical_ids = completed_ids(site, site.make(template("a")))
-    assert completed_ids(site, site.change(template("b"))) == physical_ids
-    assert base64.b64decode(site.show(physical_ids["one"])["OS-EXT-SRV-ATTR:user_data"]) == b"b"
+    physical_ids = completed_ids(harness, harness.create(template("a")))
+    assert completed_ids(harness, harness.change(template("b"))) == physical_ids
+    assert base64.b64decode(harness.show(physical_ids["one"])["OS-EXT-SRV-ATTR:user_data"]) == b"b"
 
 
-def test_port_fixed_ips_can_be_removed_and_restored(site: OrchestrationHarness) -> None:
+def test_port_fixed_ips_can_be_removed_and_restored(harness: OrchestrationHarness) -> None:
     net = {"get_resource": "net"}
     subnet = resource("OS::Neutron::Subnet", network=net, cidr="10.9.0.0/24")
 
@@ -151,29 +151,31 @@ def test_port_fixed_ips_can_be_removed_and_restored(site: OrchestrationHarness) 
         outputs = {name: {"get_attr": ["port", name]} for name in ("fixed_ips", "network")}
         return template_of(outputs, port=port, net=resource("OS::Neutron::Net"), subnet=subnet)
 
-    physical_ids = completed_ids(site, site.make(template()))
-    assert site.told()["network"]["id"] == physical_ids["net"]
+    physical_ids = completed_ids(harness, harness.create(template()))
+    assert harness.outputs()["network"]["id"] == physical_ids["net"]
     for more, count in (({"no_fixed_ips": True}, 0), ({}, 1)):
-        assert completed_ids(site, site.change(template(**more))) == physical_ids
-        assert len(site.told()["fixed_ips"]) == count
+        assert completed_ids(harness, harness.change(template(**more))) == physical_ids
+        assert len(harness.outputs()["fixed_ips"]) == count
     assert (
-        completed_ids(site, site.change(template(replacement_policy="REPLACE_ALWAYS")))
+        completed_ids(harness, harness.change(template(replacement_policy="REPLACE_ALWAYS")))
         != physical_ids
     )
 
 
-def test_network_for_another_project_requires_an_administrator(site: OrchestrationHarness) -> None:
+def test_network_for_another_project_requires_an_administrator(
+    harness: OrchestrationHarness,
+) -> None:
     template = template_of(net=resource("OS::Neutron::Net", tenant_id=PROJECTS["other"]))
-    assert "only an administrator" in site.make(template, "two")["stack_status_reason"]
-    network_id = completed_ids(site, site.make(template, who="demo:admin"))["net"]
+    assert "only an administrator" in harness.create(template, "two")["stack_status_reason"]
+    network_id = completed_ids(harness, harness.create(template, who="demo:admin"))["net"]
     path = f"{NEUTRON_PREFIX}/networks/{network_id}"
-    assert call_service(site, "GET", path)["network"]["project_id"] == PROJECTS["other"]
-    assert site.delete(who="demo:admin") == "DELETE_COMPLETE"
-    assert call_service(site, "GET", path) == 404
+    assert call_service(harness, "GET", path)["network"]["project_id"] == PROJECTS["other"]
+    assert harness.delete(who="demo:admin") == "DELETE_COMPLETE"
+    assert call_service(harness, "GET", path) == 404
 
 
 def test_extra_routes_and_port_forwardings_are_created_and_updated(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
     """The router's gateway is in a subnet referenced by name."""
 
@@ -202,45 +204,47 @@ def test_extra_routes_and_port_forwardings_are_created_and_updated(
             ),
         )
 
-    physical_ids = completed_ids(site, site.make(template(80), who="demo:admin"))
-    assert completed_ids(site, site.change(template(81), who="demo:admin")) == physical_ids
+    physical_ids = completed_ids(harness, harness.create(template(80), who="demo:admin"))
+    assert completed_ids(harness, harness.change(template(81), who="demo:admin")) == physical_ids
     assert (
         len(
-            call_service(site, "GET", f"{NEUTRON_PREFIX}/routers/{physical_ids['router']}")[
+            call_service(harness, "GET", f"{NEUTRON_PREFIX}/routers/{physical_ids['router']}")[
                 "router"
             ]["routes"]
         )
         == 1
     )
     path = f"{NEUTRON_PREFIX}/floatingips/{physical_ids['address']}/port_forwardings"
-    (forwarding,) = call_service(site, "GET", path)["port_forwardings"]
+    (forwarding,) = call_service(harness, "GET", path)["port_forwardings"]
     assert (forwarding["external_port"], forwarding["internal_port"]) == (81, 81)
 
 
-def test_stack_id_output_overrides_the_nested_stack_reference(site: OrchestrationHarness) -> None:
+def test_stack_id_output_overrides_the_nested_stack_reference(
+    harness: OrchestrationHarness,
+) -> None:
     files = {"i.yaml": "heat_template_version: rocky\noutputs: {'OS::stack_id': {value: mine}}"}
-    site.make(template_of({"it": {"get_resource": "it"}}, it={"type": "i.yaml"}), files=files)
-    assert site.told() == {"it": "mine"}
+    harness.create(template_of({"it": {"get_resource": "it"}}, it={"type": "i.yaml"}), files=files)
+    assert harness.outputs() == {"it": "mine"}
 
 
-def test_console_urls_are_generated_per_request(site: OrchestrationHarness) -> None:
+def test_console_urls_are_generated_per_request(harness: OrchestrationHarness) -> None:
     """They are never stored, and readers do not get them."""
     urls = {"get_attr": ["one", "console_urls"]}
-    site.make(template_of({"all": urls}, one=server()))
-    first, second = (site.told()["all"] for _ in range(2))
+    harness.create(template_of({"all": urls}, one=server()))
+    first, second = (harness.outputs()["all"] for _ in range(2))
     assert "token=" in first["serial"]
     assert first["novnc"] != second["novnc"]
     assert "token" not in str(
-        site.stack("GET", site.path(), who="demo:reader").body["stack"]["outputs"]
+        harness.stack("GET", harness.path(), who="demo:reader").body["stack"]["outputs"]
     )
-    assert "console_urls" not in site.resources()["one"]["attributes"]
+    assert "console_urls" not in harness.resources()["one"]["attributes"]
     template = template_of(one=server(), kept=resource("OS::Heat::Value", value=urls))
-    assert site.stack("POST", "/validate", {"template": template}).status == 400
+    assert harness.stack("POST", "/validate", {"template": template}).status == 400
 
 
 def test_iam_access_key_follows_template_and_stack_lifetime(identity: OrchestrationHarness) -> None:
     """The key works only while active and while its stack exists. Members cannot create one."""
-    site = identity
+    harness = identity
 
     def template(**more: Any) -> dict[str, Any]:
         key = resource("AWS::IAM::AccessKey", UserName={"get_resource": "user"}, **more)
@@ -248,56 +252,56 @@ def test_iam_access_key_follows_template_and_stack_lifetime(identity: Orchestrat
         return template_of(outputs, user=resource("AWS::IAM::User"), key=key)
 
     def key_holder(key: str) -> Any:
-        assert site.authority is not None
-        return site.run(get_key_holder(site.authority, key, ""))
+        assert harness.authority is not None
+        return harness.run(get_key_holder(harness.authority, key, ""))
 
-    assert "only an administrator" in site.make(template(), "two")["stack_status_reason"]
-    first = completed_ids(site, site.make(template(), who="demo:admin"))["key"]
-    assert key_holder(first).secret == site.told()["secret"]
-    path = f"/stacks/one/{site.show_stack('one')['id']}"
+    assert "only an administrator" in harness.create(template(), "two")["stack_status_reason"]
+    first = completed_ids(harness, harness.create(template(), who="demo:admin"))["key"]
+    assert key_holder(first).secret == harness.outputs()["secret"]
+    path = f"/stacks/one/{harness.show_stack('one')['id']}"
     for part in ("", "/outputs/secret", "/resources/key"):
-        read = site.stack("GET", path + part, who="demo:reader")
+        read = harness.stack("GET", path + part, who="demo:reader")
         assert (read.status, key_holder(first).secret in str(read.body)) == (200, False)
     assert (
-        completed_ids(site, site.change(template(Status="Inactive"), who="demo:admin"))["key"]
+        completed_ids(harness, harness.change(template(Status="Inactive"), who="demo:admin"))["key"]
         == first
     )
     assert key_holder(first) is None
-    second = completed_ids(site, site.change(template(Serial=2), who="demo:admin"))["key"]
-    assert key_holder(second).secret == site.told()["secret"]
-    assert site.delete(who="demo:admin") == "DELETE_COMPLETE"
+    second = completed_ids(harness, harness.change(template(Serial=2), who="demo:admin"))["key"]
+    assert key_holder(second).secret == harness.outputs()["secret"]
+    assert harness.delete(who="demo:admin") == "DELETE_COMPLETE"
     assert key_holder(second) is None
-    assert site.run(site.iam(PROJECTS["demo"], "someone", "ListUsers", {}))["Users"] == []
+    assert harness.run(harness.iam(PROJECTS["demo"], "someone", "ListUsers", {}))["Users"] == []
 
 
-def test_structured_config_may_be_a_list(site: OrchestrationHarness) -> None:
+def test_structured_config_may_be_a_list(harness: OrchestrationHarness) -> None:
     """Chef configurations are lists."""
     config = resource("OS::Heat::StructuredConfig", config=["recipe[a]"])
-    site.make(template_of({"it": {"get_attr": ["config", "config"]}}, config=config))
-    assert site.told() == {"it": ["recipe[a]"]}
+    harness.create(template_of({"it": {"get_attr": ["config", "config"]}}, config=config))
+    assert harness.outputs() == {"it": ["recipe[a]"]}
 
 
 def store_legacy_row(
-    site: OrchestrationHarness, name: str, data: Any = None, **properties: Any
+    harness: OrchestrationHarness, name: str, data: Any = None, **properties: Any
 ) -> None:
     """Rewrite a resource row as an earlier release stored it."""
 
     async def write() -> None:
-        async with site.database.write() as db:
+        async with harness.database.write() as db:
             (row,) = await rows.filter_by(db, RESOURCES, name=name)
             columns = {"properties": row["properties"] | properties, "data": data or {}}
             await rows.update(db, RESOURCES, row["id"], columns)
 
-    site.run(write())
+    harness.run(write())
 
 
-def test_unconverted_stored_properties_are_not_a_change(site: OrchestrationHarness) -> None:
+def test_unconverted_stored_properties_are_not_a_change(harness: OrchestrationHarness) -> None:
     """Adding types for nested properties to a schema must not replace a server."""
     disks = [{"volume_size": "1", "delete_on_termination": "true"}]
     template = template_of(one=server(block_device_mapping_v2=disks))
-    physical_ids = completed_ids(site, site.make(template))
-    store_legacy_row(site, "one", {"ports": []}, block_device_mapping_v2=disks)
-    assert completed_ids(site, site.change(template)) == physical_ids
+    physical_ids = completed_ids(harness, harness.create(template))
+    store_legacy_row(harness, "one", {"ports": []}, block_device_mapping_v2=disks)
+    assert completed_ids(harness, harness.change(template)) == physical_ids
 
 
 def test_flavor_access_is_revoked_from_unrecorded_projects(
@@ -307,11 +311,13 @@ def test_flavor_access_is_revoked_from_unrecorded_projects(
         properties = {"ram": 64, "vcpus": 1, "is_public": False, "tenants": list(tenants)}
         return template_of(size=resource("OS::Nova::Flavor", **properties))
 
-    site = identity
-    physical_ids = completed_ids(site, site.make(template("demo"), who="demo:admin"))
-    store_legacy_row(site, "size")
-    assert completed_ids(site, site.change(template("home"), who="demo:admin")) == physical_ids
+    harness = identity
+    physical_ids = completed_ids(harness, harness.create(template("demo"), who="demo:admin"))
+    store_legacy_row(harness, "size")
+    assert (
+        completed_ids(harness, harness.change(template("home"), who="demo:admin")) == physical_ids
+    )
     access_list = call_service(
-        site, "GET", f"/compute/v2.1/flavors/{physical_ids['size']}/os-flavor-access"
+        harness, "GET", f"/compute/v2.1/flavors/{physical_ids['size']}/os-flavor-access"
     )
     assert [access["tenant_id"] for access in access_list["flavor_access"]] == [PROJECTS["demo"]]

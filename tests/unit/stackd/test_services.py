@@ -19,14 +19,14 @@ from tests.support.orchestration_harness import (
 OTHER_IMAGE = "11111111-0000-4000-8000-000000000002"
 
 
-def neutron_get(site: OrchestrationHarness, path: str) -> Any:
+def neutron_get(harness: OrchestrationHarness, path: str) -> Any:
     """Return the body of a GET request to the Networking API."""
-    return site.call("GET", path, prefix="/network/v2.0").body
+    return harness.call("GET", path, prefix="/network/v2.0").body
 
 
-def physical_ids(site: OrchestrationHarness) -> dict[str, str]:
+def physical_ids(harness: OrchestrationHarness) -> dict[str, str]:
     """Return the physical ID of each resource."""
-    return {name: row["physical_resource_id"] for name, row in site.resources().items()}
+    return {name: row["physical_resource_id"] for name, row in harness.resources().items()}
 
 
 def server(**more: Any) -> dict[str, Any]:
@@ -35,7 +35,7 @@ def server(**more: Any) -> dict[str, Any]:
     return resource("OS::Nova::Server", **properties)
 
 
-def test_properties_dropped_from_the_template_are_reset(site: OrchestrationHarness) -> None:
+def test_properties_dropped_from_the_template_are_reset(harness: OrchestrationHarness) -> None:
     """This covers address pairs, tags, security groups, rules and names."""
 
     def template(group: Any, **port: Any) -> dict[str, Any]:
@@ -49,48 +49,48 @@ def test_properties_dropped_from_the_template_are_reset(site: OrchestrationHarne
     groups = [{"get_resource": "group"}]
     pairs = [{"ip_address": "10.9.0.200"}]
     port = {"allowed_address_pairs": pairs, "tags": ["a"], "security_groups": groups, "name": "p"}
-    site.make(template({"rules": [https]}, **port))
-    before = physical_ids(site)
-    port_detail = neutron_get(site, f"/ports/{before['port']}")["port"]
+    harness.create(template({"rules": [https]}, **port))
+    before = physical_ids(harness)
+    port_detail = neutron_get(harness, f"/ports/{before['port']}")["port"]
     assert port_detail["security_groups"] == [before["group"]]
-    assert site.change(template({}))["stack_status"] == "UPDATE_COMPLETE"
-    assert physical_ids(site) == before
-    port_detail = neutron_get(site, f"/ports/{before['port']}")["port"]
+    assert harness.change(template({}))["stack_status"] == "UPDATE_COMPLETE"
+    assert physical_ids(harness) == before
+    port_detail = neutron_get(harness, f"/ports/{before['port']}")["port"]
     assert [port_detail[name] for name in ("allowed_address_pairs", "tags", "name")] == [[], [], ""]
-    (default,) = neutron_get(site, "/security-groups?name=default")["security_groups"]
+    (default,) = neutron_get(harness, "/security-groups?name=default")["security_groups"]
     assert port_detail["security_groups"] == [default["id"]]
-    group = neutron_get(site, f"/security-groups/{before['group']}")["security_group"]
+    group = neutron_get(harness, f"/security-groups/{before['group']}")["security_group"]
     rules = {(rule["direction"], rule["ethertype"]) for rule in group["security_group_rules"]}
     assert rules == {("egress", "IPv4"), ("egress", "IPv6")}
 
 
-def test_null_gateway_ip_disables_the_gateway(site: OrchestrationHarness) -> None:
+def test_null_gateway_ip_disables_the_gateway(harness: OrchestrationHarness) -> None:
     """An explicit `null` disables the gateway, but omitting the property does not."""
     net = resource("OS::Neutron::Net")
     network = {"get_resource": "net"}
     properties = {"network": network, "gateway_ip": None}
     without = resource("OS::Neutron::Subnet", cidr="10.10.0.0/24", **properties)
     with_gateway = resource("OS::Neutron::Subnet", cidr="10.11.0.0/24", network=network)
-    site.make(template_of(net=net, without=without, usual=with_gateway))
+    harness.create(template_of(net=net, without=without, usual=with_gateway))
     subnets = {
-        name: neutron_get(site, f"/subnets/{subnet_id}")
-        for name, subnet_id in physical_ids(site).items()
+        name: neutron_get(harness, f"/subnets/{subnet_id}")
+        for name, subnet_id in physical_ids(harness).items()
         if name != "net"
     }
     gateways = {name: body["subnet"]["gateway_ip"] for name, body in subnets.items()}
     assert gateways == {"without": None, "usual": "10.11.0.1"}
 
 
-def test_server_image_and_flavor_change_in_place(site: OrchestrationHarness) -> None:
+def test_server_image_and_flavor_change_in_place(harness: OrchestrationHarness) -> None:
     """The changes run in sequence. With the REPLACE policy, the server is replaced."""
-    site.images.add(OTHER_IMAGE, name="other", min_disk=1)
-    site.make(template_of(server=server()))
-    first = physical_ids(site)
+    harness.images.add(OTHER_IMAGE, name="other", min_disk=1)
+    harness.create(template_of(server=server()))
+    first = physical_ids(harness)
     changed = {"image": OTHER_IMAGE, "flavor": "f2", "name": "new", "metadata": {"a": "b"}}
-    stack = site.change(template_of(server=server(**changed)))
+    stack = harness.change(template_of(server=server(**changed)))
     assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-    assert physical_ids(site) == first
-    server_detail = site.show(first["server"])
+    assert physical_ids(harness) == first
+    server_detail = harness.show(first["server"])
     assert (server_detail["image"]["id"], server_detail["flavor"]["original_name"]) == (
         OTHER_IMAGE,
         "f2",
@@ -101,11 +101,11 @@ def test_server_image_and_flavor_change_in_place(site: OrchestrationHarness) -> 
         "ACTIVE",
     )
     changed["image_update_policy"] = "REPLACE"
-    site.change(template_of(server=server(**{**changed, "image": IMAGE})))
-    assert physical_ids(site) != first
+    harness.change(template_of(server=server(**{**changed, "image": IMAGE})))
+    assert physical_ids(harness) != first
 
 
-def test_replaced_server_hands_over_its_port_and_volume(site: OrchestrationHarness) -> None:
+def test_replaced_server_hands_over_its_port_and_volume(harness: OrchestrationHarness) -> None:
     """Each can be attached to only one server at a time."""
 
     def template(user_data: str) -> dict[str, Any]:
@@ -121,35 +121,35 @@ def test_replaced_server_hands_over_its_port_and_volume(site: OrchestrationHarne
             plug=resource("OS::Cinder::VolumeAttachment", **attachment),
         )
 
-    site.make(template("a"))
-    before = physical_ids(site)
-    assert site.change(template("b"))["stack_status"] == "UPDATE_COMPLETE"
-    after = physical_ids(site)
+    harness.create(template("a"))
+    before = physical_ids(harness)
+    assert harness.change(template("b"))["stack_status"] == "UPDATE_COMPLETE"
+    after = physical_ids(harness)
     assert before["server"] != after["server"]
     assert (before["port"], before["disk"]) == (after["port"], after["disk"])
     path = f"/servers/{after['server']}"
-    (port,) = site.call("GET", f"{path}/os-interface").body["interfaceAttachments"]
-    (disk,) = site.call("GET", f"{path}/os-volume_attachments").body["volumeAttachments"]
+    (port,) = harness.call("GET", f"{path}/os-interface").body["interfaceAttachments"]
+    (disk,) = harness.call("GET", f"{path}/os-volume_attachments").body["volumeAttachments"]
     assert (port["port_id"], disk["volumeId"]) == (after["port"], after["disk"])
 
 
-def test_a_server_boots_from_its_volume(site: OrchestrationHarness) -> None:
+def test_a_server_boots_from_its_volume(harness: OrchestrationHarness) -> None:
     """The first volume is the boot device even without a `boot_index`."""
     disk = resource("OS::Cinder::Volume", size=2, image=IMAGE)
     disks = [{"volume_id": {"get_resource": "disk"}}]
-    stack = site.make(
+    stack = harness.create(
         template_of(disk=disk, server=server(image=None, block_device_mapping_v2=disks))
     )
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
 
 
-def test_server_has_floating_ip_and_tags(site: OrchestrationHarness) -> None:
+def test_server_has_floating_ip_and_tags(harness: OrchestrationHarness) -> None:
     """Addresses are also keyed by network ID, and IGNORE keeps the server on new user data."""
     external = {"name": "outer", "router:external": True}
-    response = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
+    response = harness.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
     external_id = response.body["network"]["id"]
     subnet = {"network_id": external_id, "ip_version": 4, "cidr": "192.0.2.0/24"}
-    site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
+    harness.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     net = {"get_resource": "net"}
 
     def template(**more: Any) -> dict[str, Any]:
@@ -172,20 +172,20 @@ def test_server_has_floating_ip_and_tags(site: OrchestrationHarness) -> None:
             server=server(user_data_update_policy="IGNORE", diskConfig="MANUAL", **more),
         )
 
-    stack = site.make(template(tags=["a"], user_data="a"))
+    stack = harness.create(template(tags=["a"], user_data="a"))
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    before, values = physical_ids(site), site.told()
-    port = neutron_get(site, f"/ports/{values['port']}")["port"]
+    before, values = physical_ids(harness), harness.outputs()
+    port = neutron_get(harness, f"/ports/{values['port']}")["port"]
     assert (port["description"], port["port_security_enabled"]) == ("of the server", False)
-    (address,) = neutron_get(site, f"/floatingips?port_id={values['port']}")["floatingips"]
+    (address,) = neutron_get(harness, f"/floatingips?port_id={values['port']}")["floatingips"]
     assert address["floating_ip_address"] in values["every"]
-    assert site.change(template(tags=["b"], user_data="b"))["stack_status"] == "UPDATE_COMPLETE"
-    assert physical_ids(site) == before
+    assert harness.change(template(tags=["b"], user_data="b"))["stack_status"] == "UPDATE_COMPLETE"
+    assert physical_ids(harness) == before
     path = f"/servers/{before['server']}/tags"
-    assert site.call("GET", path, version="2.26").body == {"tags": ["b"]}
+    assert harness.call("GET", path, version="2.26").body == {"tags": ["b"]}
 
 
-def test_unsupported_server_properties_are_rejected(site: OrchestrationHarness) -> None:
+def test_unsupported_server_properties_are_rejected(harness: OrchestrationHarness) -> None:
     unsupported = (
         {"networks": [{"network": NETWORK, "allocate_network": "auto"}]},
         {"block_device_mapping_v2": [{"no_device": True}]},
@@ -193,15 +193,15 @@ def test_unsupported_server_properties_are_rejected(site: OrchestrationHarness) 
     )
     for more in unsupported:
         template = template_of(server=server(**more))
-        reply = site.stack("POST", "/stacks", {"stack_name": "one", "template": template})
+        reply = harness.stack("POST", "/stacks", {"stack_name": "one", "template": template})
         assert reply.status == 400, reply
 
 
-def test_user_data_without_shebang_runs_as_a_script(site: OrchestrationHarness) -> None:
+def test_user_data_without_shebang_runs_as_a_script(harness: OrchestrationHarness) -> None:
     """This is the default format, which also provides metadata for `cfn-init`."""
     plain = server(user_data="echo a")
-    site.make(template_of(server=plain))
-    server_detail = site.show(physical_ids(site)["server"])
+    harness.create(template_of(server=plain))
+    server_detail = harness.show(physical_ids(harness)["server"])
     assert base64.b64decode(server_detail["OS-EXT-SRV-ATTR:user_data"]) == b"#!/bin/sh\necho a"
     assert as_script("#cloud-config\n{}", {}) == "#cloud-config\n{}"
     both = as_script("echo a", {"AWS::CloudFormation::Init": {"config": {}}})
@@ -209,15 +209,15 @@ def test_user_data_without_shebang_runs_as_a_script(site: OrchestrationHarness) 
     assert "#!/bin/sh\necho a" in both
 
 
-def test_each_type_provides_all_declared_attributes(site: OrchestrationHarness) -> None:
+def test_each_type_provides_all_declared_attributes(harness: OrchestrationHarness) -> None:
     """No declared attribute may be permanently null. Console URLs are never stored."""
     network = {"get_resource": "net"}
     external = {"name": "outer", "router:external": True}
-    response = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
+    response = harness.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
     external_id = response.body["network"]["id"]
     subnet = {"network_id": external_id, "ip_version": 4, "cidr": "192.0.2.0/24"}
-    site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
-    site.make(
+    harness.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
+    harness.create(
         template_of(
             net=resource("OS::Neutron::Net"),
             subnet=resource("OS::Neutron::Subnet", network=network, cidr="10.9.0.0/24"),
@@ -232,57 +232,61 @@ def test_each_type_provides_all_declared_attributes(site: OrchestrationHarness) 
     missing = {
         name: set(RESOURCE_TYPES[row["resource_type"]].attributes)
         - {*row["attributes"], CONSOLE_URLS}
-        for name, row in site.resources().items()
+        for name, row in harness.resources().items()
     }
     assert {
         name: attribute_names for name, attribute_names in missing.items() if attribute_names
     } == {}
 
 
-def test_admin_password_change_needs_a_guest_agent(site: OrchestrationHarness) -> None:
+def test_admin_password_change_needs_a_guest_agent(harness: OrchestrationHarness) -> None:
     """Without an agent, the update fails and the server is kept."""
     properties = {"hw_qemu_guest_agent": "yes"}
     with_agent = "11111111-0000-4000-8000-000000000003"
-    site.images.add(with_agent, name="talking", min_disk=1, properties=properties)
+    harness.images.add(with_agent, name="talking", min_disk=1, properties=properties)
     for name, image, status in (
         ("one", with_agent, "UPDATE_COMPLETE"),
         ("two", IMAGE, "UPDATE_FAILED"),
     ):
-        site.make(template_of(server=server(image=image, admin_pass="first")), name)
-        before = site.resources(name)["server"]["physical_resource_id"]
-        stack = site.change(template_of(server=server(image=image, admin_pass="second")), name)
+        harness.create(template_of(server=server(image=image, admin_pass="first")), name)
+        before = harness.resources(name)["server"]["physical_resource_id"]
+        stack = harness.change(template_of(server=server(image=image, admin_pass="second")), name)
         assert stack["stack_status"] == status, stack["stack_status_reason"]
-        assert site.resources(name)["server"]["physical_resource_id"] == before
-    machines = [machine for fake in site.fakes.values() for machine in fake.machines.values()]
+        assert harness.resources(name)["server"]["physical_resource_id"] == before
+    machines = [machine for fake in harness.fakes.values() for machine in fake.machines.values()]
     assert [machine.passwords for machine in machines if machine.passwords] == [{"root": "second"}]
 
 
-def test_a_volume_keeps_its_data_when_its_type_changes(site: OrchestrationHarness) -> None:
+def test_a_volume_keeps_its_data_when_its_type_changes(harness: OrchestrationHarness) -> None:
     """The same holds for `read_only`, and naming the same type by ID changes nothing."""
-    response = site.admin("POST", "/types", {"volume_type": {"name": "slow"}}, prefix="/volume/v3")
+    response = harness.admin(
+        "POST", "/types", {"volume_type": {"name": "slow"}}, prefix="/volume/v3"
+    )
     slow = response.body["volume_type"]["id"]
 
     def template(**more: Any) -> dict[str, Any]:
         return template_of(disk=resource("OS::Cinder::Volume", size=1, **more))
 
     def type_and_readonly() -> tuple[str, str]:
-        path = f"/volumes/{physical_ids(site)['disk']}"
-        volume = site.call("GET", path, prefix="/volume/v3").body["volume"]
+        path = f"/volumes/{physical_ids(harness)['disk']}"
+        volume = harness.call("GET", path, prefix="/volume/v3").body["volume"]
         return volume["volume_type"], volume["metadata"].get("readonly", "")
 
-    site.make(template(read_only=True))
-    first, (default_type, protected) = physical_ids(site), type_and_readonly()
+    harness.create(template(read_only=True))
+    first, (default_type, protected) = physical_ids(harness), type_and_readonly()
     assert protected == "True"
     for type_reference, name in (("slow", "slow"), (slow, "slow"), (None, default_type)):
-        stack = site.change(template(volume_type=type_reference, read_only=False))
+        stack = harness.change(template(volume_type=type_reference, read_only=False))
         assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-        assert (physical_ids(site), type_and_readonly()) == (first, (name, "False"))
+        assert (physical_ids(harness), type_and_readonly()) == (first, (name, "False"))
 
 
-def test_port_without_addresses_and_duplicate_rule_are_accepted(site: OrchestrationHarness) -> None:
+def test_port_without_addresses_and_duplicate_rule_are_accepted(
+    harness: OrchestrationHarness,
+) -> None:
     """A security group stores each rule only once."""
     ping = {"protocol": "icmp"}
-    stack = site.make(
+    stack = harness.create(
         template_of(
             {"range": {"get_attr": ["port", "subnets", 0, "cidr"]}},
             group=resource("OS::Neutron::SecurityGroup", rules=[ping, ping]),
@@ -291,21 +295,23 @@ def test_port_without_addresses_and_duplicate_rule_are_accepted(site: Orchestrat
         )
     )
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    assert site.told() == {"range": "10.0.0.0/24"}
-    assert neutron_get(site, f"/ports/{physical_ids(site)['bare']}")["port"]["fixed_ips"] == []
+    assert harness.outputs() == {"range": "10.0.0.0/24"}
+    assert (
+        neutron_get(harness, f"/ports/{physical_ids(harness)['bare']}")["port"]["fixed_ips"] == []
+    )
 
 
-def test_router_gateway_and_legacy_nova_floating_ips(site: OrchestrationHarness) -> None:
+def test_router_gateway_and_legacy_nova_floating_ips(harness: OrchestrationHarness) -> None:
     """The resources are created, pass a check and are deleted."""
     external = {"name": "way out", "router:external": True}
-    response = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
+    response = harness.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
     external_id = response.body["network"]["id"]
     subnet = {"network_id": external_id, "ip_version": 4, "cidr": "198.51.100.0/24"}
-    site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
+    harness.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     net, router = {"get_resource": "net"}, {"get_resource": "router"}
     names = {"floating_ip": {"get_resource": "address"}, "server_id": {"get_resource": "server"}}
     interface = {"router": router, "subnet": {"get_resource": "subnet"}}
-    stack = site.make(
+    stack = harness.create(
         template_of(
             {"ip": {"get_attr": ["address", "ip"]}},
             net=resource("OS::Neutron::Net"),
@@ -319,15 +325,18 @@ def test_router_gateway_and_legacy_nova_floating_ips(site: OrchestrationHarness)
         )
     )
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    (address,) = neutron_get(site, "/floatingips")["floatingips"]
-    (port,) = neutron_get(site, f"/ports?device_id={physical_ids(site)['server']}")["ports"]
-    assert (address["floating_ip_address"], address["port_id"]) == (site.told()["ip"], port["id"])
-    site.stack("POST", f"{site.path()}/actions", {"check": None})
-    assert site.made()["stack_status"] == "CHECK_COMPLETE"
-    assert site.delete() == "DELETE_COMPLETE"
+    (address,) = neutron_get(harness, "/floatingips")["floatingips"]
+    (port,) = neutron_get(harness, f"/ports?device_id={physical_ids(harness)['server']}")["ports"]
+    assert (address["floating_ip_address"], address["port_id"]) == (
+        harness.outputs()["ip"],
+        port["id"],
+    )
+    harness.stack("POST", f"{harness.path()}/actions", {"check": None})
+    assert harness.wait_for_stack()["stack_status"] == "CHECK_COMPLETE"
+    assert harness.delete() == "DELETE_COMPLETE"
 
 
-def test_resource_chain_and_swift_signal(site: OrchestrationHarness) -> None:
+def test_resource_chain_and_swift_signal(harness: OrchestrationHarness) -> None:
     """A Swift-style signal is sent with PUT to the same kind of URL as other signals."""
     handle = resource("OS::Heat::SwiftSignalHandle")
     signal = resource("OS::Heat::SwiftSignal", handle={"get_resource": "handle"}, timeout=600)
@@ -338,15 +347,15 @@ def test_resource_chain_and_swift_signal(site: OrchestrationHarness) -> None:
         "all": {"get_attr": ["chain", "value"]},
     }
     template = template_of(outputs, handle=handle, signal=signal, chain=chain)
-    site.stack("POST", "/stacks", {"stack_name": "one", "template": template})
-    site.look()
-    path = site.told()["where"].removeprefix("http://169.254.169.254")
-    assert site.call("PUT", path, {}, who=None, prefix="/orchestration").status == 200
-    assert site.made()["stack_status"] == "CREATE_COMPLETE"
-    assert [len(value) for value in site.told()["all"]] == [8, 8]
+    harness.stack("POST", "/stacks", {"stack_name": "one", "template": template})
+    harness.reconcile()
+    path = harness.outputs()["where"].removeprefix("http://169.254.169.254")
+    assert harness.call("PUT", path, {}, who=None, prefix="/orchestration").status == 200
+    assert harness.wait_for_stack()["stack_status"] == "CREATE_COMPLETE"
+    assert [len(value) for value in harness.outputs()["all"]] == [8, 8]
 
 
-def test_server_interfaces_change_in_place(site: OrchestrationHarness) -> None:
+def test_server_interfaces_change_in_place(harness: OrchestrationHarness) -> None:
     """Matching ports are kept. Implicit ports are deleted with their entry or the server."""
     net = {"get_resource": "net"}
     network_resources = {
@@ -361,18 +370,20 @@ def test_server_interfaces_change_in_place(site: OrchestrationHarness) -> None:
 
     def ports() -> dict[str, str]:
         """Return the addresses of the server's ports, by port ID."""
-        port_list = neutron_get(site, f"/ports?device_id={physical_ids(site)['server']}")["ports"]
+        port_list = neutron_get(harness, f"/ports?device_id={physical_ids(harness)['server']}")[
+            "ports"
+        ]
         return {entry["id"]: entry["fixed_ips"][0]["ip_address"] for entry in port_list}
 
     def change(*networks: dict[str, Any]) -> dict[str, str]:
-        stack = site.change(template(*networks))
+        stack = harness.change(template(*networks))
         assert stack["stack_status"] == "UPDATE_COMPLETE", stack["stack_status_reason"]
-        assert physical_ids(site)["server"] == first
+        assert physical_ids(harness)["server"] == first
         return ports()
 
     first_subnet, two = {"subnet": {"get_resource": "one"}}, {"subnet": {"get_resource": "two"}}
-    site.make(template(first_subnet))
-    first, original_ports = physical_ids(site)["server"], ports()
+    harness.create(template(first_subnet))
+    first, original_ports = physical_ids(harness)["server"], ports()
     ((port, address),) = original_ports.items()
     assert address.startswith("10.12.0.")
     for same in (
@@ -385,24 +396,24 @@ def test_server_interfaces_change_in_place(site: OrchestrationHarness) -> None:
     assert address.startswith("10.13.0.")
     assert len(change(two, first_subnet)) == 2
     assert change(first_subnet).keys().isdisjoint(original_ports)
-    site.stack("DELETE", site.path())
-    site.made()
-    assert neutron_get(site, f"/ports?network_id={NETWORK}")["ports"] == []
+    harness.stack("DELETE", harness.path())
+    harness.wait_for_stack()
+    assert neutron_get(harness, f"/ports?network_id={NETWORK}")["ports"] == []
     assert not any(
-        entry["name"].startswith("one-") for entry in neutron_get(site, "/ports")["ports"]
+        entry["name"].startswith("one-") for entry in neutron_get(harness, "/ports")["ports"]
     )
 
 
-def test_implicit_dependencies_order_creation(site: OrchestrationHarness) -> None:
+def test_implicit_dependencies_order_creation(harness: OrchestrationHarness) -> None:
     """The template omits that a port needs its subnet and a floating IP its router."""
     external = {"name": "unsaid-out", "router:external": True}
-    response = site.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
+    response = harness.admin("POST", "/networks", {"network": external}, prefix="/network/v2.0")
     external_id = response.body["network"]["id"]
     subnet = {"network_id": external_id, "ip_version": 4, "cidr": "203.0.113.0/24"}
-    site.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
+    harness.admin("POST", "/subnets", {"subnet": subnet}, prefix="/network/v2.0")
     net, router = {"get_resource": "net"}, {"get_resource": "router"}
     routes = [{"destination": "10.77.0.0/24", "nexthop": "10.76.0.9"}]
-    stack = site.make(
+    stack = harness.create(
         template_of(
             address=resource(
                 "OS::Neutron::FloatingIP",
@@ -421,13 +432,13 @@ def test_implicit_dependencies_order_creation(site: OrchestrationHarness) -> Non
         )
     )
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    assert site.told()["at"].startswith("10.76.0.")
-    path = f"/routers/{site.resources()['router']['physical_resource_id']}"
-    assert neutron_get(site, path)["router"]["routes"] == routes
-    assert site.delete() == "DELETE_COMPLETE"
-    site.admin("DELETE", f"/networks/{external_id}", prefix="/network/v2.0")
+    assert harness.outputs()["at"].startswith("10.76.0.")
+    path = f"/routers/{harness.resources()['router']['physical_resource_id']}"
+    assert neutron_get(harness, path)["router"]["routes"] == routes
+    assert harness.delete() == "DELETE_COMPLETE"
+    harness.admin("DELETE", f"/networks/{external_id}", prefix="/network/v2.0")
 
 
-def test_empty_zone_or_key_name_is_ignored(site: OrchestrationHarness) -> None:
-    stack = site.make(template_of(it=server(availability_zone="", key_name="")))
+def test_empty_zone_or_key_name_is_ignored(harness: OrchestrationHarness) -> None:
+    stack = harness.create(template_of(it=server(availability_zone="", key_name="")))
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]

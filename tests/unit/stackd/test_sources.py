@@ -28,7 +28,7 @@ def web() -> Iterator[WebServer]:
 
 
 def test_templates_are_fetched_from_their_urls_once(
-    site: OrchestrationHarness, web: WebServer
+    harness: OrchestrationHarness, web: WebServer
 ) -> None:
     """This includes URLs in nested templates, groups and the environment."""
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def={"type": "My::Leaf"})
@@ -38,12 +38,12 @@ def test_templates_are_fetched_from_their_urls_once(
     web.files = {"/top": json.dumps(top).encode(), "/m.yaml": json.dumps(middle).encode()}
     web.files |= {"/leaf.yaml": LEAF, "/leaf": LEAF}
     environment = {"resource_registry": {"My::Leaf": f"{web.url}/leaf.yaml"}}
-    stack = site.make(None, template_url=f"{web.url}/top", environment=environment)
+    stack = harness.create(None, template_url=f"{web.url}/top", environment=environment)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    assert site.told() == {"words": ["leaf", "leaf"]}
-    assert site.stack("PATCH", site.path(), {}).status == 202
-    assert site.made()["stack_status"] == "UPDATE_COMPLETE"
-    assert sorted(web.asked) == sorted(web.files)
+    assert harness.outputs() == {"words": ["leaf", "leaf"]}
+    assert harness.stack("PATCH", harness.path(), {}).status == 202
+    assert harness.wait_for_stack()["stack_status"] == "UPDATE_COMPLETE"
+    assert sorted(web.requests) == sorted(web.files)
 
 
 @pytest.mark.parametrize(
@@ -59,52 +59,59 @@ def test_templates_are_fetched_from_their_urls_once(
     ],
 )
 def test_forbidden_or_failing_urls_are_rejected(
-    site: OrchestrationHarness, web: WebServer, url: str, words: str
+    harness: OrchestrationHarness, web: WebServer, url: str, words: str
 ) -> None:
     web.redirects["/inward.yaml"] = "http://10.0.0.1/"
     web.files["/long.yaml"] = b"#" * (1 << 20)
-    store_template(site, "other", LEAF, "t.yaml")
+    store_template(harness, "other", LEAF, "t.yaml")
     for path in ("/validate", "/stacks"):
-        reply = site.stack("POST", path, {"stack_name": "one", "template_url": url.format(web.url)})
+        reply = harness.stack(
+            "POST", path, {"stack_name": "one", "template_url": url.format(web.url)}
+        )
         assert reply.status == 400
         assert words in reply.body["error"]["message"]
         assert "secret" not in reply.body["error"]["message"]
 
 
-def test_files_are_loaded_from_a_container(site: OrchestrationHarness) -> None:
+def test_files_are_loaded_from_a_container(harness: OrchestrationHarness) -> None:
     """Any member can write such files, so they get no administrator rights."""
-    store_template(site, "demo", LEAF, "leaf.yaml")
+    store_template(harness, "demo", LEAF, "leaf.yaml")
     request: dict[str, Any] = {"who": "demo:admin", "files_container": "demo-box"}
     size = resource("OS::Nova::Flavor", "leaf", ram=64, vcpus=1)
-    stack = site.make(template_of(leaf={"type": "leaf.yaml"}, size=size), **request)
-    assert site.resources()["leaf"]["attributes"]["word"] == "leaf"
+    stack = harness.create(template_of(leaf={"type": "leaf.yaml"}, size=size), **request)
+    assert harness.resources()["leaf"]["attributes"]["word"] == "leaf"
     assert "only an administrator" in stack["stack_status_reason"]
     body = {"template": template_of(), "files_container": "nowhere"}
-    assert site.stack("POST", "/validate", body).status == 400
+    assert harness.stack("POST", "/validate", body).status == 400
 
 
-def test_a_container_may_have_folders_and_empty_files(site: OrchestrationHarness) -> None:
+def test_a_container_may_have_folders_and_empty_files(harness: OrchestrationHarness) -> None:
     for name in ("folder/", "empty.txt"):
-        store_template(site, "other", b"", name)
+        store_template(harness, "other", b"", name)
     body = {"template": template_of({"it": {"get_file": "empty.txt"}}, a=heat_test_resource())}
-    reply = site.stack("POST", "/validate", {**body, "files_container": "other-box"}, who="other")
+    reply = harness.stack(
+        "POST", "/validate", {**body, "files_container": "other-box"}, who="other"
+    )
     assert reply.status == 200, reply
 
 
 def test_empty_file_does_not_give_admin_rights_to_its_url(
-    site: OrchestrationHarness, web: WebServer
+    harness: OrchestrationHarness, web: WebServer
 ) -> None:
     web.files["/leaf"], url = LEAF, f"{web.url}/leaf"
     template = template_of(inner=resource("AWS::CloudFormation::Stack", TemplateURL=url))
-    assert site.make(template, who="demo:admin", files={url: ""})["stack_status"] == "CREATE_FAILED"
-    assert not web.asked
+    assert (
+        harness.create(template, who="demo:admin", files={url: ""})["stack_status"]
+        == "CREATE_FAILED"
+    )
+    assert not web.requests
 
 
 def test_ca_certificates_are_not_reloaded_per_url(
-    site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
+    harness: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Loading them blocks the event loop for as long as twenty requests."""
     body = {"template_url": "http://127.0.0.2/t.yaml"}
-    site.stack("POST", "/validate", body)
+    harness.stack("POST", "/validate", body)
     monkeypatch.delattr("ssl.create_default_context")
-    assert "not public" in site.stack("POST", "/validate", body).body["error"]["message"]
+    assert "not public" in harness.stack("POST", "/validate", body).body["error"]["message"]

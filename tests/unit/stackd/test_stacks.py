@@ -59,24 +59,24 @@ WEB_TEMPLATE: dict[str, Any] = {
 }
 
 
-def test_server_with_network_and_volume_lifecycle(site: OrchestrationHarness) -> None:
+def test_server_with_network_and_volume_lifecycle(harness: OrchestrationHarness) -> None:
     """Resources are created in order, outputs resolve, and deletion leaves nothing."""
-    stack = site.make(WEB_TEMPLATE)
+    stack = harness.create(WEB_TEMPLATE)
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
     assert stack["outputs"][0]["output_value"].startswith("10.9.0.")
-    resource_rows = site.resources()
+    resource_rows = harness.resources()
     assert {row["resource_status"] for row in resource_rows.values()} == {"CREATE_COMPLETE"}
-    volume = site.call(
+    volume = harness.call(
         "GET", f"/volumes/{resource_rows['disk']['physical_resource_id']}", prefix="/volume/v3"
     )
     assert volume.body["volume"]["status"] == "in-use"
-    site.stack("DELETE", f"/stacks/one/{stack['id']}")
-    assert site.made()["stack_status"] == "DELETE_COMPLETE"
-    assert site.call("GET", "/servers").body["servers"] == []
-    assert site.call("GET", "/volumes", prefix="/volume/v3").body["volumes"] == []
+    harness.stack("DELETE", f"/stacks/one/{stack['id']}")
+    assert harness.wait_for_stack()["stack_status"] == "DELETE_COMPLETE"
+    assert harness.call("GET", "/servers").body["servers"] == []
+    assert harness.call("GET", "/volumes", prefix="/volume/v3").body["volumes"] == []
     names = [
         network["name"]
-        for network in site.call("GET", "/networks", prefix="/network/v2.0").body["networks"]
+        for network in harness.call("GET", "/networks", prefix="/network/v2.0").body["networks"]
     ]
     assert "inner" not in names
 
@@ -92,19 +92,19 @@ def template_of_test_resources(**resources: Any) -> dict[str, Any]:
     }
 
 
-def test_failed_create_rolls_back_and_names_the_resource(site: OrchestrationHarness) -> None:
+def test_failed_create_rolls_back_and_names_the_resource(harness: OrchestrationHarness) -> None:
     template = template_of_test_resources(good={"value": "a"}, bad={"value": "b", "fail": True})
-    failed = site.make(template, "kept")
+    failed = harness.create(template, "kept")
     assert failed["stack_status"] == "CREATE_FAILED"
     assert failed["stack_status_reason"] == (
         "Resource CREATE failed: resources.bad: Test Resource failed bad"
     )
-    rolled_back = site.make(template, "gone", disable_rollback=False)
+    rolled_back = harness.create(template, "gone", disable_rollback=False)
     assert rolled_back["stack_status"] == "ROLLBACK_COMPLETE"
-    assert site.resources("gone") == {}
+    assert harness.resources("gone") == {}
 
 
-def test_update_matches_its_preview(site: OrchestrationHarness) -> None:
+def test_update_matches_its_preview(harness: OrchestrationHarness) -> None:
     """All kinds of change are covered, and references follow a replaced resource."""
     before = template_of_test_resources(
         same={"value": "a"}, changed={"value": "a"}, new={"value": "a"}, old={}
@@ -113,8 +113,8 @@ def test_update_matches_its_preview(site: OrchestrationHarness) -> None:
         "type": "OS::Heat::TestResource",
         "properties": {"value": {"get_resource": "new"}},
     }
-    stack = site.make(before)
-    original = site.resources()
+    stack = harness.create(before)
+    original = harness.resources()
     after = template_of_test_resources(
         same={"value": "a"},
         changed={"value": "b"},
@@ -123,7 +123,7 @@ def test_update_matches_its_preview(site: OrchestrationHarness) -> None:
     )
     after["resources"]["after"] = before["resources"]["after"]
     path = f"/stacks/one/{stack['id']}"
-    changes = site.stack("PUT", f"{path}/preview", {"template": after}).body["resource_changes"]
+    changes = harness.stack("PUT", f"{path}/preview", {"template": after}).body["resource_changes"]
     names = {
         how: {change["resource_name"] for change in entries} for how, entries in changes.items()
     }
@@ -134,9 +134,9 @@ def test_update_matches_its_preview(site: OrchestrationHarness) -> None:
         "added": {"more"},
         "deleted": {"old"},
     }
-    assert site.stack("PUT", path, {"template": after}).status == 202
-    assert site.made()["stack_status"] == "UPDATE_COMPLETE"
-    now = site.resources()
+    assert harness.stack("PUT", path, {"template": after}).status == 202
+    assert harness.wait_for_stack()["stack_status"] == "UPDATE_COMPLETE"
+    now = harness.resources()
     assert now.keys() == {"same", "changed", "new", "more", "after"}
     same = {
         name
@@ -152,35 +152,35 @@ def _physical_id(row: dict[str, Any]) -> str:
     return str(row["physical_resource_id"])
 
 
-def test_failed_update_rolls_back(site: OrchestrationHarness) -> None:
-    stack = site.make(template_of_test_resources(one={"value": "a"}), disable_rollback=False)
+def test_failed_update_rolls_back(harness: OrchestrationHarness) -> None:
+    stack = harness.create(template_of_test_resources(one={"value": "a"}), disable_rollback=False)
     failing = template_of_test_resources(one={"value": "b"}, two={"fail": True})
-    site.stack(
+    harness.stack(
         "PUT", f"/stacks/one/{stack['id']}", {"template": failing, "disable_rollback": False}
     )
-    assert site.made()["stack_status"] == "ROLLBACK_COMPLETE"
-    resource_rows = site.resources()
+    assert harness.wait_for_stack()["stack_status"] == "ROLLBACK_COMPLETE"
+    resource_rows = harness.resources()
     assert resource_rows.keys() == {"one"}
     assert resource_rows["one"]["attributes"]["output"] == "a"
 
 
-def test_stack_can_be_deleted_during_creation(site: OrchestrationHarness) -> None:
+def test_stack_can_be_deleted_during_creation(harness: OrchestrationHarness) -> None:
     template = template_of_test_resources(slow={"wait_secs": 10_000})
-    response = site.stack("POST", "/stacks", {"stack_name": "one", "template": template})
-    site.stack("DELETE", f"/stacks/one/{response.body['stack']['id']}")
-    assert site.made()["stack_status"] == "DELETE_COMPLETE"
+    response = harness.stack("POST", "/stacks", {"stack_name": "one", "template": template})
+    harness.stack("DELETE", f"/stacks/one/{response.body['stack']['id']}")
+    assert harness.wait_for_stack()["stack_status"] == "DELETE_COMPLETE"
 
 
-def test_other_tenants_cannot_find_a_stack(site: OrchestrationHarness) -> None:
-    stack = site.make(template_of_test_resources(one={}))
+def test_other_tenants_cannot_find_a_stack(harness: OrchestrationHarness) -> None:
+    stack = harness.create(template_of_test_resources(one={}))
     path = f"/stacks/one/{stack['id']}"
-    assert site.stack("GET", path, who="other").status == 404
-    assert site.stack("DELETE", path, who="other").status == 404
-    assert site.stack("DELETE", path, who="demo:reader").status == 403
-    assert site.stack("GET", "/stacks/one").status == 302
+    assert harness.stack("GET", path, who="other").status == 404
+    assert harness.stack("DELETE", path, who="other").status == 404
+    assert harness.stack("DELETE", path, who="demo:reader").status == 403
+    assert harness.stack("GET", "/stacks/one").status == 302
 
 
-def test_wait_condition_waits_for_guest_signals(site: OrchestrationHarness) -> None:
+def test_wait_condition_waits_for_guest_signals(harness: OrchestrationHarness) -> None:
     """Only the URL with the secret is accepted, and a failure signal fails the stack."""
     template = {
         "heat_template_version": "2018-08-31",
@@ -204,25 +204,25 @@ def test_wait_condition_waits_for_guest_signals(site: OrchestrationHarness) -> N
         ("a", "SUCCESS", "CREATE_COMPLETE"),
         ("b", "FAILURE", "CREATE_FAILED"),
     ):
-        site.stack("POST", "/stacks", {"stack_name": name, "template": template})
-        while not (signal_url := site.show_stack(name)["outputs"][1]["output_value"]):
-            site.look()
+        harness.stack("POST", "/stacks", {"stack_name": name, "template": template})
+        while not (signal_url := harness.show_stack(name)["outputs"][1]["output_value"]):
+            harness.reconcile()
         path = signal_url.removeprefix("http://169.254.169.254")
 
         def send_signal(at: str, payload: dict[str, Any]) -> int:
-            return site.call("POST", at, payload, who=None, prefix="/orchestration").status
+            return harness.call("POST", at, payload, who=None, prefix="/orchestration").status
 
         assert send_signal(path[:-1], {}) == 404
         assert send_signal(path, {"id": "1", "data": "x"}) == 200
-        site.look()
-        assert site.show_stack(name)["stack_status"] == "CREATE_IN_PROGRESS"
+        harness.reconcile()
+        assert harness.show_stack(name)["stack_status"] == "CREATE_IN_PROGRESS"
         assert (
             send_signal(
                 path, {"id": "2", "status": second, "data": {"y": 1}, "reason": "out of tea"}
             )
             == 200
         )
-        stack = site.made(name)
+        stack = harness.wait_for_stack(name)
         assert stack["stack_status"] == status
         if second == "SUCCESS":
             assert json.loads(stack["outputs"][0]["output_value"]) == {"1": "x", "2": {"y": 1}}
@@ -230,100 +230,104 @@ def test_wait_condition_waits_for_guest_signals(site: OrchestrationHarness) -> N
             assert "out of tea" in stack["stack_status_reason"]
 
 
-def test_stack_stops_when_its_owner_loses_the_role(site: OrchestrationHarness) -> None:
+def test_stack_stops_when_its_owner_loses_the_role(harness: OrchestrationHarness) -> None:
     """A member that deletes the stack takes ownership of it."""
-    response = site.stack(
+    response = harness.stack(
         "POST",
         "/stacks",
         {"stack_name": "one", "template": template_of_test_resources(one={"wait_secs": 9})},
     )
-    site.look()
-    owner_id = site.run(_owner_id(site))
-    site.left.add(owner_id)
-    stack = site.made()
+    harness.reconcile()
+    owner_id = harness.run(_owner_id(harness))
+    harness.users_without_roles.add(owner_id)
+    stack = harness.wait_for_stack()
     assert stack["stack_status"] == "CREATE_FAILED"
     assert "take ownership" in stack["stack_status_reason"]
     path = f"/stacks/one/{response.body['stack']['id']}"
-    assert site.stack("DELETE", path, who="demo:admin").status == 204
-    assert site.made()["stack_status"] == "DELETE_COMPLETE"
+    assert harness.stack("DELETE", path, who="demo:admin").status == 204
+    assert harness.wait_for_stack()["stack_status"] == "DELETE_COMPLETE"
 
 
-async def _owner_id(site: OrchestrationHarness) -> str:
-    async with site.database.read() as db:
+async def _owner_id(harness: OrchestrationHarness) -> str:
+    async with harness.database.read() as db:
         (row,) = await rows.fetch_all(db, stacks.TABLE.select())
     return str(row["user_id"])
 
 
-def test_volume_survives_a_rejected_change(site: OrchestrationHarness) -> None:
+def test_volume_survives_a_rejected_change(harness: OrchestrationHarness) -> None:
     """It is replaced neither by the rollback nor by the next update."""
 
     def template(size: int) -> dict[str, Any]:
         disk = {"type": "OS::Cinder::Volume", "properties": {"size": size}}
         return {"heat_template_version": "2018-08-31", "resources": {"disk": disk}}
 
-    stack = site.make(template(2), disable_rollback=False)
-    volume_id = _physical_id(site.resources()["disk"])
+    stack = harness.create(template(2), disable_rollback=False)
+    volume_id = _physical_id(harness.resources()["disk"])
     for size, status in ((1, "ROLLBACK_COMPLETE"), (3, "UPDATE_COMPLETE")):
-        site.stack("PUT", f"/stacks/one/{stack['id']}", {"template": template(size)})
-        assert site.made()["stack_status"] == status
-        assert _physical_id(site.resources()["disk"]) == volume_id
+        harness.stack("PUT", f"/stacks/one/{stack['id']}", {"template": template(size)})
+        assert harness.wait_for_stack()["stack_status"] == status
+        assert _physical_id(harness.resources()["disk"]) == volume_id
 
 
-def test_malformed_properties_fail_the_stack_not_the_worker(site: OrchestrationHarness) -> None:
+def test_malformed_properties_fail_the_stack_not_the_worker(harness: OrchestrationHarness) -> None:
     malformed = {"action_wait_secs": {"create": ["no number"]}}
     template = {
         "heat_template_version": "2018-08-31",
         "resources": {"odd": {"type": "OS::Heat::TestResource", "properties": malformed}},
     }
-    stack = site.make(template)
+    stack = harness.create(template)
     assert stack["stack_status"] == "CREATE_FAILED"
     assert "not of the form" in stack["stack_status_reason"]
 
 
 @pytest.mark.parametrize("text", ["", "\n", "# nothing yet\n", "---\n", "parameters:\n"])
-def test_environment_may_be_empty(site: OrchestrationHarness, text: str) -> None:
+def test_environment_may_be_empty(harness: OrchestrationHarness, text: str) -> None:
     """Terraform's provider sends a single newline."""
     body = {"stack_name": "one", "template": template_of(), "environment": text}
-    assert site.stack("POST", "/stacks", body).status == 201
+    assert harness.stack("POST", "/stacks", body).status == 201
     with_file = body | {"environment_files": ["e"], "files": {"e": text}, "stack_name": "two"}
-    assert site.stack("POST", "/stacks", with_file).status == 201
+    assert harness.stack("POST", "/stacks", with_file).status == 201
 
 
-def test_stack_id_takes_precedence_over_an_equal_name(site: OrchestrationHarness) -> None:
+def test_stack_id_takes_precedence_over_an_equal_name(harness: OrchestrationHarness) -> None:
     """Clients delete by ID, and any project member can choose a stack's name."""
     empty = template_of()
-    ids = (site.make(empty, f"meant{number}")["id"] for number in range(40))
+    ids = (harness.create(empty, f"meant{number}")["id"] for number in range(40))
     # A stack name must start with a letter.
     target_id = next(stack_id for stack_id in ids if stack_id[0].isalpha())
-    site.make(empty, target_id)
-    assert site.stack("GET", f"/stacks/{target_id}").headers["location"].endswith(f"/{target_id}")
-    [described] = site.aws("DescribeStacks", StackName=target_id)["Stacks"]
+    harness.create(empty, target_id)
+    assert (
+        harness.stack("GET", f"/stacks/{target_id}").headers["location"].endswith(f"/{target_id}")
+    )
+    [described] = harness.aws("DescribeStacks", StackName=target_id)["Stacks"]
     assert described["StackName"].startswith("meant")
 
 
-def test_json_parameter_is_shown_as_json(site: OrchestrationHarness) -> None:
+def test_json_parameter_is_shown_as_json(harness: OrchestrationHarness) -> None:
     """Terraform compares Heat's format with its input. Hidden values stay hidden."""
     values = {"labels": '{"team": "shop", "on": true}', "ports": '["80", "443"]'}
     declared: dict[str, Any] = {name: {"type": "json"} for name in values}
     files = {"in.yaml": "{heat_template_version: 2018-08-31, parameters: {lent: {type: json}}}"}
     template = template_of(inner=resource("in.yaml", lent={"get_param": "secret"}))
     template["parameters"] = declared | {"secret": {"type": "json", "hidden": True}}
-    stack = site.make(template, parameters=values | {"secret": {"word": "sesame"}}, files=files)
+    stack = harness.create(
+        template, parameters=values | {"secret": {"word": "sesame"}}, files=files
+    )
     assert {name: stack["parameters"][name] for name in values} == values
     assert stack["parameters"]["secret"] == "******"
-    (link,) = [entry for entry in site.resources()["inner"]["links"] if entry["rel"] == "nested"]
-    inner = site.stack("GET", "/stacks/" + link["href"].partition("/stacks/")[2]).body["stack"]
+    (link,) = [entry for entry in harness.resources()["inner"]["links"] if entry["rel"] == "nested"]
+    inner = harness.stack("GET", "/stacks/" + link["href"].partition("/stacks/")[2]).body["stack"]
     assert inner["parameters"]["lent"] == "******"
 
 
-def test_failure_reason_is_not_carried_into_later_operations(site: OrchestrationHarness) -> None:
+def test_failure_reason_is_not_carried_into_later_operations(harness: OrchestrationHarness) -> None:
     """This covers both the next update and the deletion."""
-    site.make(template_of(one=heat_test_resource(value="a")))
+    harness.create(template_of(one=heat_test_resource(value="a")))
     for value in "bc":
-        stack = site.change(template_of(one=heat_test_resource(value=value, fail=True)))
+        stack = harness.change(template_of(one=heat_test_resource(value=value, fail=True)))
         assert stack["stack_status"] == "UPDATE_FAILED"
-    site.delete()
-    events = site.stack("GET", f"{site.path()}/events").body["events"]
+    harness.delete()
+    events = harness.stack("GET", f"{harness.path()}/events").body["events"]
     statuses_with_failure = {
         event["resource_status"] for event in events if "failed" in event["resource_status_reason"]
     }

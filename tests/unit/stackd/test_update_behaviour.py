@@ -81,7 +81,7 @@ def group_of(member: dict[str, Any]) -> dict[str, Any]:
     "definition", [resource, lambda _: resource("My::Data"), lambda path: group_of(resource(path))]
 )
 def test_templates_from_another_directory_keep_their_volumes(
-    site: OrchestrationHarness, definition: Callable[[str], dict[str, Any]]
+    harness: OrchestrationHarness, definition: Callable[[str], dict[str, Any]]
 ) -> None:
     def request(path: str) -> dict[str, Any]:
         return {
@@ -90,27 +90,32 @@ def test_templates_from_another_directory_keep_their_volumes(
             "environment": {"resource_registry": {"My::Data": path}},
         }
 
-    site.make(**request("file:///first/data.yaml"))
-    volumes, moved = volume_ids(site), request("file:///second/data.yaml")
-    preview = site.stack("PUT", f"{site.path()}/preview?show_nested=1", moved).body
+    harness.create(**request("file:///first/data.yaml"))
+    volumes, moved = volume_ids(harness), request("file:///second/data.yaml")
+    preview = harness.stack("PUT", f"{harness.path()}/preview?show_nested=1", moved).body
     assert preview["resource_changes"]["replaced"] == []
-    assert (site.change(**moved)["stack_status"], volume_ids(site)) == ("UPDATE_COMPLETE", volumes)
+    assert (harness.change(**moved)["stack_status"], volume_ids(harness)) == (
+        "UPDATE_COMPLETE",
+        volumes,
+    )
 
 
 def test_switching_between_two_supplied_files_applies_the_new_one(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
     files = {f"{name}.yaml": json.dumps(template_of({"name": name})) for name in "ab"}
     outputs = {"name": {"get_attr": ["part", "name"]}}
-    site.make(template_of(outputs, part=resource("a.yaml")), files=files)
-    site.change(template_of(outputs, part=resource("b.yaml")), files=files)
-    assert site.told() == {"name": "b"}
-    assert site.resources()["part"]["resource_type"] == "b.yaml"
+    harness.create(template_of(outputs, part=resource("a.yaml")), files=files)
+    harness.change(template_of(outputs, part=resource("b.yaml")), files=files)
+    assert harness.outputs() == {"name": "b"}
+    assert harness.resources()["part"]["resource_type"] == "b.yaml"
 
 
-def test_replacing_a_name_with_its_id_changes_nothing(site: OrchestrationHarness) -> None:
-    image_name = call_service(site, "GET", f"/image/v2/images/{IMAGE}")["name"]
-    network_name = call_service(site, "GET", f"/network/v2.0/networks/{NETWORK}")["network"]["name"]
+def test_replacing_a_name_with_its_id_changes_nothing(harness: OrchestrationHarness) -> None:
+    image_name = call_service(harness, "GET", f"/image/v2/images/{IMAGE}")["name"]
+    network_name = call_service(harness, "GET", f"/network/v2.0/networks/{NETWORK}")["network"][
+        "name"
+    ]
     by_name = template_of(
         disk=resource("OS::Cinder::Volume", size=1, image=image_name),
         port=resource("OS::Neutron::Port", network=network_name),
@@ -121,45 +126,47 @@ def test_replacing_a_name_with_its_id_changes_nothing(site: OrchestrationHarness
         port=resource("OS::Neutron::Port", network_id=NETWORK),
         server=server(networks=[{"uuid": NETWORK, "tag": "a"}]),
     )
-    created = completed_ids(site, site.make(by_name))
+    created = completed_ids(harness, harness.create(by_name))
     for template in (by_id, by_name):
-        preview = site.stack("PUT", f"{site.path()}/preview", {"template": template}).body
+        preview = harness.stack("PUT", f"{harness.path()}/preview", {"template": template}).body
         assert len(preview["resource_changes"]["unchanged"]) == 3
-        assert completed_ids(site, site.change(template)) == created
-        assert {row["resource_status"] for row in site.resources().values()} == {"CREATE_COMPLETE"}
+        assert completed_ids(harness, harness.change(template)) == created
+        assert {row["resource_status"] for row in harness.resources().values()} == {
+            "CREATE_COMPLETE"
+        }
 
 
-def test_name_refers_to_the_object_it_named_at_creation(site: OrchestrationHarness) -> None:
+def test_name_refers_to_the_object_it_named_at_creation(harness: OrchestrationHarness) -> None:
     def template(network: str) -> dict[str, Any]:
         return template_of(port=resource("OS::Neutron::Port", network=network))
 
-    site.make(template_of(net=resource("OS::Neutron::Net", name="old")), "networks")
-    created = completed_ids(site, site.make(template("old")))
-    site.change(template_of(net=resource("OS::Neutron::Net", name="new")), "networks")
-    assert completed_ids(site, site.change(template("new"))) == created
+    harness.create(template_of(net=resource("OS::Neutron::Net", name="old")), "networks")
+    created = completed_ids(harness, harness.create(template("old")))
+    harness.change(template_of(net=resource("OS::Neutron::Net", name="new")), "networks")
+    assert completed_ids(harness, harness.change(template("new"))) == created
 
 
 @pytest.mark.parametrize("wrap", [dict, lambda **resources: {"it": nested_stack(**resources)}])
 def test_unsupported_update_is_rejected_before_anything_changes(
-    site: OrchestrationHarness, wrap: Any
+    harness: OrchestrationHarness, wrap: Any
 ) -> None:
-    site.make(template_of(**wrap(disk=DISK)))
+    harness.create(template_of(**wrap(disk=DISK)))
     restored = resource("OS::Cinder::Volume", size=1, backup_id="backup")
-    for path in (site.path(), f"{site.path()}/preview"):
-        reply = site.stack("PUT", path, {"template": template_of(**wrap(disk=restored))})
+    for path in (harness.path(), f"{harness.path()}/preview"):
+        reply = harness.stack("PUT", path, {"template": template_of(**wrap(disk=restored))})
         assert (reply.status, reply.body["error"]["type"]) == (400, "NotSupported")
         assert "backup_id of disk" in reply.body["error"]["message"]
-    assert site.made()["stack_status"] == "CREATE_COMPLETE"
+    assert harness.wait_for_stack()["stack_status"] == "CREATE_COMPLETE"
 
 
 def test_late_unsupported_value_leaves_the_resource_alone(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
-    site.make(template_of(disk=DISK))
-    volumes, backup = volume_ids(site), {"get_attr": ["source", "output"]}
+    harness.create(template_of(disk=DISK))
+    volumes, backup = volume_ids(harness), {"get_attr": ["source", "output"]}
     restored = resource("OS::Cinder::Volume", size=1, backup_id=backup)
-    stack = site.change(template_of(disk=restored, source=heat_test_resource()))
+    stack = harness.change(template_of(disk=restored, source=heat_test_resource()))
     assert stack["stack_status"] == "UPDATE_FAILED"
     assert "backup_id of disk" in stack["stack_status_reason"]
-    assert site.resources()["disk"]["resource_status"] == "CREATE_COMPLETE"
-    assert volume_ids(site) == volumes
+    assert harness.resources()["disk"]["resource_status"] == "CREATE_COMPLETE"
+    assert volume_ids(harness) == volumes

@@ -21,10 +21,10 @@ VALIDATE_IGNORING_ERRORS = "/validate?ignore_errors=99001"
 
 
 def submit_template(
-    site: OrchestrationHarness, path: str, template: Any, **more: Any
+    harness: OrchestrationHarness, path: str, template: Any, **more: Any
 ) -> tuple[int, str]:
     """Return the response status and the error or warnings for a template."""
-    reply = site.stack("POST", path, {"stack_name": "one", "template": template, **more})
+    reply = harness.stack("POST", path, {"stack_name": "one", "template": template, **more})
     return reply.status, reply.body.get("explanation") or " ".join(reply.body.get("Warnings", ()))
 
 
@@ -37,19 +37,19 @@ def template_using(definition: Any, **more: Any) -> dict[str, Any]:
 
 
 def test_missing_service_error_can_be_ignored(
-    site: OrchestrationHarness,
+    harness: OrchestrationHarness,
 ) -> None:
     template = template_using(resource("OS::Octavia::LoadBalancer", vip_subnet="a"))
-    status, text = submit_template(site, "/validate", template)
+    status, text = submit_template(harness, "/validate", template)
     assert (status, "HEAT-E99001 Service octavia is not available" in text) == (400, True)
-    assert submit_template(site, VALIDATE_IGNORING_ERRORS, template) == (200, text)
-    assert submit_template(site, f"{VALIDATE_IGNORING_ERRORS}&show_nested=1", template) == (
+    assert submit_template(harness, VALIDATE_IGNORING_ERRORS, template) == (200, text)
+    assert submit_template(harness, f"{VALIDATE_IGNORING_ERRORS}&show_nested=1", template) == (
         200,
         text,
     )
     for path in ("/stacks", "/stacks/preview"):
-        assert submit_template(site, f"{path}?ignore_errors=99001", template) == (400, text)
-    assert submit_template(site, "/validate?ignore_errors=99001,7", template_of())[0] == 400
+        assert submit_template(harness, f"{path}?ignore_errors=99001", template) == (400, text)
+    assert submit_template(harness, "/validate?ignore_errors=99001,7", template_of())[0] == 400
 
 
 @pytest.mark.parametrize(
@@ -62,14 +62,14 @@ def test_missing_service_error_can_be_ignored(
     ],
 )
 def test_valid_but_uncreatable_resource_gives_a_warning(
-    site: OrchestrationHarness, one: Any
+    harness: OrchestrationHarness, one: Any
 ) -> None:
-    status, text = submit_template(site, "/stacks/preview", template_using(one))
+    status, text = submit_template(harness, "/stacks/preview", template_using(one))
     assert status == 400
-    assert submit_template(site, "/validate", template_using(one)) == (200, text)
+    assert submit_template(harness, "/validate", template_using(one)) == (200, text)
 
 
-def test_ignoring_errors_still_validates_everything_else(site: OrchestrationHarness) -> None:
+def test_ignoring_errors_still_validates_everything_else(harness: OrchestrationHarness) -> None:
     """This covers other resources, unknown types and nested templates."""
     secret = resource("OS::Barbican::Order")
     for wrong, message in (
@@ -77,28 +77,31 @@ def test_ignoring_errors_still_validates_everything_else(site: OrchestrationHarn
         (resource("OS::Zaqar::Q"), "found"),
     ):
         status, text = submit_template(
-            site, VALIDATE_IGNORING_ERRORS, template_using(secret, wrong=wrong)
+            harness, VALIDATE_IGNORING_ERRORS, template_using(secret, wrong=wrong)
         )
         assert (status, message in text) == (400, True)
     outer, files = (
         template_of(a=resource("in.yaml")),
         {"in.yaml": json.dumps(template_using(secret))},
     )
-    assert submit_template(site, "/validate?show_nested=1", outer, files=files)[0] == 400
+    assert submit_template(harness, "/validate?show_nested=1", outer, files=files)[0] == 400
     assert (
-        submit_template(site, f"{VALIDATE_IGNORING_ERRORS}&show_nested=1", outer, files=files)[0]
+        submit_template(harness, f"{VALIDATE_IGNORING_ERRORS}&show_nested=1", outer, files=files)[0]
         == 200
     )
     assert (
         "Warnings"
-        not in site.stack("POST", VALIDATE_IGNORING_ERRORS, {"template": template_of()}).body
+        not in harness.stack("POST", VALIDATE_IGNORING_ERRORS, {"template": template_of()}).body
     )
 
 
-def test_cloudformation_validation_rejects_instead_of_warning(site: OrchestrationHarness) -> None:
+def test_cloudformation_validation_rejects_instead_of_warning(
+    harness: OrchestrationHarness,
+) -> None:
     template = json.dumps({"Resources": {"One": {"Type": "AWS::RDS::DBInstance"}}})
     assert (
-        "not supported" in site.aws("ValidateTemplate", TemplateBody=template)["Error"]["Message"]
+        "not supported"
+        in harness.aws("ValidateTemplate", TemplateBody=template)["Error"]["Message"]
     )
 
 
@@ -106,12 +109,14 @@ def test_no_type_is_both_supported_and_unsupported() -> None:
     assert not RESOURCE_TYPES.keys() & {*unsupported.SERVICES, *unsupported.STANDALONE_TYPES}
 
 
-def test_validation_reports_all_parameter_details(site: OrchestrationHarness) -> None:
+def test_validation_reports_all_parameter_details(harness: OrchestrationHarness) -> None:
     """Clients build input forms from these fields."""
     even = {"modulo": {"step": 2, "offset": 0}, "description": "Even."}
     constraints = [even, {"range": {"min": 0}, "description": "Not below 0."}]
     declared = {"n": {"type": "number", "tags": ["x"], "constraints": constraints}}
-    reply = site.stack("POST", "/validate", {"template": template_of() | {"parameters": declared}})
+    reply = harness.stack(
+        "POST", "/validate", {"template": template_of() | {"parameters": declared}}
+    )
     expected = {
         "Step": 2,
         "Offset": 0,
@@ -121,10 +126,10 @@ def test_validation_reports_all_parameter_details(site: OrchestrationHarness) ->
     assert expected.items() <= reply.body["Parameters"]["n"].items()
 
 
-def test_output_must_reference_an_existing_resource(site: OrchestrationHarness) -> None:
+def test_output_must_reference_an_existing_resource(harness: OrchestrationHarness) -> None:
     attribute = {"get_attr": ["frist", "output"]}
     status, reason = submit_template(
-        site, "/stacks", template_of({"word": attribute}, first=heat_test_resource())
+        harness, "/stacks", template_of({"word": attribute}, first=heat_test_resource())
     )
     assert status == 400
     assert reason.startswith("outputs.word")

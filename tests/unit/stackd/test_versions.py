@@ -33,7 +33,7 @@ def server_with_shared_volume(way: str, name: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("way", ["attachment", "mapping", "instance"])
-def test_two_servers_share_a_volume(site: OrchestrationHarness, way: str) -> None:
+def test_two_servers_share_a_volume(harness: OrchestrationHarness, way: str) -> None:
     disk = resource("OS::Cinder::Volume", size=1, volume_type={"get_resource": "kind"})
     template = template_of(
         kind=MULTIATTACH_TYPE,
@@ -41,10 +41,10 @@ def test_two_servers_share_a_volume(site: OrchestrationHarness, way: str) -> Non
         **server_with_shared_volume(way, "a"),
         **server_with_shared_volume(way, "b"),
     )
-    stack = site.make(template, who="demo:admin")
+    stack = harness.create(template, who="demo:admin")
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    physical_ids = {name: row["physical_resource_id"] for name, row in site.resources().items()}
-    volume = site.call("GET", f"/volumes/{physical_ids['disk']}", prefix="/volume/v3").body[
+    physical_ids = {name: row["physical_resource_id"] for name, row in harness.resources().items()}
+    volume = harness.call("GET", f"/volumes/{physical_ids['disk']}", prefix="/volume/v3").body[
         "volume"
     ]
     assert {attachment["server_id"] for attachment in volume["attachments"]} == {
@@ -53,10 +53,10 @@ def test_two_servers_share_a_volume(site: OrchestrationHarness, way: str) -> Non
     }
 
 
-def test_instance_volume_has_its_volume_type(site: OrchestrationHarness) -> None:
+def test_instance_volume_has_its_volume_type(harness: OrchestrationHarness) -> None:
     disks = [{"DeviceName": "/dev/vdb", "Ebs": {"VolumeSize": 1, "VolumeType": "shared"}}]
     instance = resource("AWS::EC2::Instance", "kind", BlockDeviceMappings=disks, **EC2_PROPERTIES)
-    stack = site.make(template_of(kind=MULTIATTACH_TYPE, instance=instance), who="demo:admin")
+    stack = harness.create(template_of(kind=MULTIATTACH_TYPE, instance=instance), who="demo:admin")
     assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
-    (volume,) = site.call("GET", "/volumes/detail", prefix="/volume/v3").body["volumes"]
+    (volume,) = harness.call("GET", "/volumes/detail", prefix="/volume/v3").body["volumes"]
     assert volume["volume_type"] == "shared"

@@ -67,7 +67,7 @@ class Posted(NamedTuple):
         return json.loads(self.body)
 
 
-class SnsSite:
+class SnsHarness:
     """One daemon. `statuses` has each URL's response, where None means no response at all."""
 
     def __init__(self, loop: SimLoop) -> None:
@@ -195,13 +195,13 @@ _generate_once = functools.cache(
 
 
 @pytest.fixture
-def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[SnsSite]:
-    """Yield a site whose projects share one signing key, because generating a key is slow."""
+def harness(monkeypatch: pytest.MonkeyPatch) -> Iterator[SnsHarness]:
+    """Yield a harness whose projects share one signing key, because generating a key is slow."""
     monkeypatch.setattr(signing, "_generate", lambda *_: _generate_once())
     loop = SimLoop()
     asyncio.set_event_loop(loop)
     try:
-        started = SnsSite(loop)
+        started = SnsHarness(loop)
         yield started
         started.service.close()
         started.wait()
