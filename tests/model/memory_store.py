@@ -342,9 +342,9 @@ class MemoryStore:
     def _require(self, where: ObjectName, version_id: bytes | None = None) -> Entry:
         if version_id is not None:
             self._current(where)
-            for entry in self._all(where):
-                if entry.record.version_id == version_id:
-                    return entry
+            for version in self._all(where):
+                if version.record.version_id == version_id:
+                    return version
             raise NotFound("NoSuchVersion", "there is no such version")
         entry = self._current(where)
         if entry is None:

@@ -201,7 +201,7 @@ class BalancerLab(TwoNodeLab):
             counts[port].append(requests)
         by_hand.kill()
         pairs = zip(*counts.values(), strict=True)
-        ratio = statistics.median(ours / max(theirs, 1) for ours, theirs in pairs)
+        ratio: float = statistics.median(ours / max(theirs, 1) for ours, theirs in pairs)
         print(f"ratio {ratio:.2f} at {statistics.median(counts[80]):.0f} requests/s: {counts}")
         return ratio
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 import asyncio
 import json
 import threading
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar, cast
 from urllib.parse import urlsplit
 
 import sqlalchemy as sa
@@ -41,6 +41,7 @@ from imaged.content import ImageStore
 from imaged.db import images
 from imaged.image_api import ImageAPI
 from imaged.migrations import SCHEMA as IMAGE_SCHEMA
+from imaged.tables.image import ImageRow
 from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
 from tests.support.image_service import open_image_service
@@ -54,6 +55,7 @@ ROLES = {
     "reader": ("reader",),
 }
 PROJECTS = {"admin": "a" * 32, "demo": "d" * 32, "other": "e" * 32}
+T = TypeVar("T")
 
 
 async def any_owner_is_active(*_: object) -> bool:
@@ -185,7 +187,8 @@ class Images:
         """Create an image with the given data and return its ID."""
         row = images.new_row(self.library.new_id(), self.library.now_us())
         row |= {"owner": PROJECTS[who], "disk_format": "raw", "container_format": "bare"}
-        row |= {"status": status, "size": len(data), "visibility": "public", **columns}
+        row |= {"status": status, "size": len(data), "visibility": "public"}
+        row |= cast("ImageRow", columns)
 
         async def work() -> None:
             if data:
@@ -201,15 +204,14 @@ class Images:
         self._harness.run(work())
         return str(row["id"])
 
-    def row(self, image_id: str) -> dict[str, Any] | None:
+    def row(self, image_id: str) -> ImageRow | None:
         """Return an image's current row, or None if it is deleted."""
 
-        async def work() -> dict[str, Any] | None:
+        async def work() -> ImageRow | None:
             async with self._harness.database.read() as db:
                 return await images.get(db, image_id)
 
-        image_row: dict[str, Any] | None = self._harness.run(work())
-        return image_row
+        return self._harness.run(work())
 
     def delete(self, image_id: str) -> None:
         """Delete an image as its owner would."""
@@ -298,7 +300,7 @@ class BlockStorageHarness:
         except Refused:
             raise unauthorized() from None
 
-    def run(self, coroutine: Any) -> Any:
+    def run(self, coroutine: Awaitable[T]) -> T:
         """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(coroutine)
 

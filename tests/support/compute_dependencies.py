@@ -7,18 +7,22 @@ and inspect state through their tables.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import sqlalchemy as sa
 
 import blockd.app
+import blockd.migrations
 import blockd.rules
 import blockd.service
+import blockd.worker
 import networkd.app
+import networkd.migrations
 import networkd.rules
 import networkd.service
 from blockd.contract import ExportInfo, Limits
 from blockd.db import attachments, snapshots, volumes
+from blockd.tables.volume import VolumeRow
 from blockd.volume_api import Volume, VolumeAPI, VolumeRequest
 from core.api.app import Authenticate
 from core.api.context import RequestContext
@@ -30,12 +34,14 @@ from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.database import Connection
 from core.sql.schema_upgrade import migrate
+from core.sql.table import Partial
 from imaged import job_queue
 from imaged.app import API as IMAGE_API
 from imaged.app import Components
 from imaged.db import images
 from imaged.image_api import Image, ImageAPI
 from imaged.service import Service
+from imaged.tables.image import ImageRow
 from networkd.db import ports
 from networkd.port_api import Binding, Port, PortAPI
 from networkd.tables import network as network_tables
@@ -93,7 +99,7 @@ class Networks(ComputeDependency):
         self.service = networkd.service.Service(
             harness.env, harness.database, policy, node="node1", callbacks=callbacks
         )
-        harness.run(migrate(harness.database, networkd.app.SCHEMA))
+        harness.run(migrate(harness.database, networkd.migrations.SCHEMA))
         self.api = PortAPI(self.service)
         self.app = networkd.app.API.create_app(self.service, authenticate, ADDRESS)
 
@@ -161,7 +167,7 @@ class CountedExports(MemoryExports):
         await super().close(attachment_id)
 
 
-async def complete_immediately(library: Service, job: JsonObject) -> Finish:
+async def complete_immediately(library: Service, job: object) -> Finish:
     """Handle a job by completing it immediately."""
     del library, job
 
@@ -223,7 +229,9 @@ class Images(ComputeDependency):
 
     def change(self, image_id: str, **columns: Any) -> None:
         """Update an image's columns directly, as an administrator could."""
-        self.transact(lambda db: rows.update(db, images.TABLE, image_id, columns))
+        self.transact(
+            lambda db: rows.update(db, images.TABLE, image_id, cast("Partial[ImageRow]", columns))
+        )
 
     @property
     def all_images(self) -> dict[str, Image]:
@@ -270,11 +278,11 @@ class Volumes(ComputeDependency):
             any_owner_is_active,
             callbacks=callbacks,
         )
-        harness.run(migrate(harness.database, blockd.app.SCHEMA))
+        harness.run(migrate(harness.database, blockd.migrations.SCHEMA))
         harness.run(blockd.app.prepare(self.service))
         self.api = VolumeAPI(self.service)
         self.app = blockd.app.API.create_app(self.service, authenticate, ADDRESS)
-        self.worker = blockd.app.create_worker(self.service)
+        self.worker = blockd.worker.create_worker(self.service)
 
     @property
     def all_volumes(self) -> dict[str, Volume]:
@@ -322,4 +330,8 @@ class Volumes(ComputeDependency):
         """Update a volume's columns directly, as an administrator could."""
         if "image_properties" in columns:
             columns["image_metadata"] = columns.pop("image_properties")
-        self.transact(lambda db: rows.update(db, volumes.TABLE, volume_id, columns))
+        self.transact(
+            lambda db: rows.update(
+                db, volumes.TABLE, volume_id, cast("Partial[VolumeRow]", columns)
+            )
+        )

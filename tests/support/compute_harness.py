@@ -12,12 +12,14 @@ import json
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
 import authd.migrations
 import blockd.app
 import blockd.db.job_queue
+import blockd.migrations
+import blockd.worker
 import imaged.job_queue
 import imaged.migrations
 import networkd.migrations
@@ -72,6 +74,7 @@ PROJECTS = {"admin": "a" * 32, "demo": "d" * 32, "other": "e" * 32, "service": "
 
 
 __all__ = ["IMAGE", "NETWORK", "PROJECTS", "ComputeHarness"]
+T = TypeVar("T")
 
 
 class Killed(BaseException):
@@ -201,7 +204,7 @@ class ComputeHarness:
 
     schemas: tuple[Schema, ...] = (
         authd.migrations.SCHEMA,
-        blockd.app.SCHEMA,
+        blockd.migrations.SCHEMA,
         imaged.migrations.SCHEMA,
         networkd.migrations.SCHEMA,
         SCHEMA,
@@ -405,7 +408,7 @@ class ComputeHarness:
         commands = CommandLog(self.directory / f"{name}.json")
         self.agents[name] = Agent(name, self.fakes[name], self.apis[name], commands)
 
-    def run(self, coroutine: Any) -> Any:
+    def run(self, coroutine: Awaitable[T]) -> T:
         """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(coroutine)
 
@@ -453,7 +456,7 @@ class ComputeHarness:
     def restart_workers(self) -> None:
         """Replace the workers as after a crash; the new ones take over the old jobs."""
         self.worker = create_worker(self.service)
-        self.volumes.worker = blockd.app.create_worker(self.volumes.service)
+        self.volumes.worker = blockd.worker.create_worker(self.volumes.service)
 
     async def _run_until_crash(self) -> None:
         tasks = self._workers()

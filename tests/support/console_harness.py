@@ -11,9 +11,9 @@ import dataclasses
 import gzip
 import threading
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import parse_qsl, urlencode, urljoin, urlsplit
 
 from lxml import html
@@ -67,6 +67,7 @@ ADDRESS = "http://cloud.test:5000"
 TOKEN_COOKIE, RENEWAL_COOKIE = cookie_name_for(ADDRESS), cookie_name_for(ADDRESS, "renewal")
 POLL_INTERVAL_S = 0.01
 POLLS_MAX = 1000
+T = TypeVar("T")
 
 
 def check_page(text: str) -> None:
@@ -190,7 +191,7 @@ class ConsoleHarness:
 
         self.run(report())
 
-    def run(self, coroutine: Any) -> Any:
+    def run(self, coroutine: Awaitable[T]) -> T:
         """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(coroutine)
 

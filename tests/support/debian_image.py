@@ -102,7 +102,9 @@ def _bootstrap(release: str, root: Path, packages: tuple[str, ...]) -> None:
         *(f"--aptopt={line}" for line in settings if line.startswith(APT_OPTIONS)),
         "--dpkgopt=force-unsafe-io",
         *(f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in ("doc", "locale", "man")),
-        *(release, root, *sources),
+        release,
+        root,
+        *sources,
     )
 
 

@@ -24,7 +24,7 @@ def encrypted(store: Store, env: Env, default: BucketEncryption | None = None) -
 class AttributesIgnoringEnvelope(dict[str, str]):
     """Object attributes that ignore the encryption attribute when compared."""
 
-    __hash__ = None  # type: ignore[assignment]
+    __hash__ = None
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, dict) and _without_encryption_attribute(
@@ -55,7 +55,7 @@ class ContractAdapter:
             return method
 
         async def call(*args: Any, **options: Any) -> StoredObject:
-            stored = await method(*args, **options)
+            stored: StoredObject = await method(*args, **options)
             attributes = AttributesIgnoringEnvelope(stored.record.attributes)
             return stored._replace(
                 record=msgspec.structs.replace(stored.record, attributes=attributes)

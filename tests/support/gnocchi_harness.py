@@ -10,8 +10,9 @@ import json
 import os
 import sys
 from base64 import b64decode
+from collections.abc import Awaitable
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from authd.assignment.owners import is_owner_active
 from core.api.fault import unauthorized
@@ -31,6 +32,8 @@ from meterd.service import Service
 from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
 from tests.support.task_cleanup import cancel_tasks_and_close
+
+T = TypeVar("T")
 
 
 async def identity_from_headers(request: Request) -> Identity | None:
@@ -78,7 +81,7 @@ class GnocchiHarness:
         self.run(migrate(self.database, SCHEMA))
         self.run(insert_defaults(self.service))
 
-    def run(self, coroutine: Any) -> Any:
+    def run(self, coroutine: Awaitable[T]) -> T:
         """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(coroutine)
 

@@ -239,8 +239,9 @@ class GuestHarness(ComputeHarness):
         """Replace all workers and loops, as after a crash of the API process."""
         self.run(self._stop(self._tasks))
         self.restart_workers()
-        workers = (self.worker, self.volumes.worker, self.images.worker, *self.agents.values())
+        workers = (self.worker, self.volumes.worker, self.images.worker)
         loops: list[Callable[[], Any]] = [worker.run_forever for worker in workers]
+        loops += [agent.run_forever for agent in self.agents.values()]
         for definition, service in zip(self._definitions, self._services, strict=True):
             loops += [partial(loop, service) for loop in definition.loops]
             if definition.worker is not None:

@@ -60,7 +60,7 @@ class Api:
         user = {"name": credentials["OS_USERNAME"], "password": credentials["OS_PASSWORD"]}
         identity = {"methods": ["password"], "password": {"user": user | domain}}
         scope = {"project": {"name": credentials["OS_PROJECT_NAME"], **domain}}
-        body = {"auth": {"identity": identity, "scope": scope}}
+        body: dict[str, Any] = {"auth": {"identity": identity, "scope": scope}}
         response = requests.post(f"{url}/identity/v3/auth/tokens", json=body, timeout=60)
         response.raise_for_status()
         project_id = response.json()["token"]["project"]["id"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
@@ -145,7 +145,7 @@ class IdentityHarness:
         self._tokens: dict[str, str] = {}
         self.peer = ""  # Source address of requests.
 
-    def run(self, coroutine: Any) -> Any:
+    def run(self, coroutine: Awaitable[T]) -> T:
         """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(coroutine)
 

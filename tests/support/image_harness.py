@@ -8,8 +8,9 @@ from __future__ import annotations
 import asyncio
 import json
 import threading
+from collections.abc import Awaitable
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -17,6 +18,8 @@ import msgspec
 from authd.catalog import services
 from authd.migrations import SCHEMA as IDENTITY
 from authd.resource import limits
+from authd.tables.catalog import ServiceRow
+from authd.tables.limit import LimitRow, RegisteredLimitRow
 from core.api.context import RequestContext
 from core.api.fault import unauthorized
 from core.auth.identity import Identity
@@ -53,6 +56,7 @@ PROJECTS = {"admin": "a" * 32, "demo": "d" * 32, "other": "e" * 32, "service": "
 OCTETS = {"content-type": "application/octet-stream"}
 PATCH = {"content-type": "application/openstack-images-v2.1-json-patch"}
 MIB = 1 << 20
+T = TypeVar("T")
 
 
 class Runner:
@@ -135,16 +139,27 @@ class ImageHarness:
             async with self.database.write() as db:
                 for name, maximum in resources.items():
                     if project:
-                        key_columns = {"id": f"{project}-{name}", "registered_limit_id": name}
-                        scope_columns = {"project_id": PROJECTS[project], "domain_id": ""}
-                        limit_row = {**key_columns, **scope_columns, "resource_limit": maximum}
+                        limit_row = LimitRow(
+                            id=f"{project}-{name}",
+                            registered_limit_id=name,
+                            project_id=PROJECTS[project],
+                            domain_id="",
+                            resource_limit=maximum,
+                            description=None,
+                        )
                         await rows.insert(db, limits.LIMITS, limit_row)
                         continue
-                    where = {"id": name, "service_id": "images", "region_id": ""}
-                    limit_row = {**where, "resource_name": name, "default_limit": maximum}
-                    await rows.insert(db, limits.REGISTERED, limit_row)
+                    registered = RegisteredLimitRow(
+                        id=name,
+                        service_id="images",
+                        region_id="",
+                        resource_name=name,
+                        default_limit=maximum,
+                        description=None,
+                    )
+                    await rows.insert(db, limits.REGISTERED, registered)
                 if await rows.by_id(db, services.TABLE, "images") is None:
-                    service = {"id": "images", "type": "image", "enabled": True, "extra": {}}
+                    service = ServiceRow(id="images", type="image", enabled=True, extra={})
                     await rows.insert(db, services.TABLE, service)
 
         self.run(work())
@@ -153,7 +168,7 @@ class ImageHarness:
         """Return a caller's context as another service would pass it, with its own policy."""
         return RequestContext(Policy((), self.directory / "other.yaml"), self.identity(caller))
 
-    def run(self, coroutine: Any) -> Any:
+    def run(self, coroutine: Awaitable[T]) -> T:
         """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(coroutine)
 

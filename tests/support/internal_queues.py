@@ -11,6 +11,7 @@ from core.env import Env
 from core.errors import Unavailable
 from core.http.client import Reply
 from core.http.message import Request
+from core.rpc.service_server import read_response_body
 from queued.internal import InternalApi
 from tests.support import queue_engine
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
@@ -33,7 +34,7 @@ class InternalQueues:
         if self.is_down:
             raise Unavailable("NotSent", "The queue service cannot be reached.")
         response = await self._api.handle(Request("POST", path, "", {}), msgspec.json.encode(body))
-        return Reply(response.status, {}, response.body)
+        return Reply(response.status, {}, await read_response_body(response))
 
     async def run(self, project_id: str, operation: Any) -> Any:
         """Run an operation on a project's state."""

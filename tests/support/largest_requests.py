@@ -372,7 +372,7 @@ def slow_functions(tenant: Tenant) -> Send:
 def stack_with_slow_registry_patterns(tenant: Tenant) -> Send:
     patterns = {f"*{'a' * 120}b{n}*": {"hooks": "pre-delete"} for n in range(80)}
     resources = {f"{n}".rjust(250, "a"): {"type": "OS::Heat::None"} for n in range(10)}
-    body = {"template": VERSION | {"resources": resources}}
+    body: dict[str, Any] = {"template": VERSION | {"resources": resources}}
     body["environment"] = {"resource_registry": {"resources": patterns}}
     return lambda: 201 if _stack(tenant, **body)[1] == "CREATE_COMPLETE" else 500
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 from core.env import Env
 from core.http.client import Reply
 from core.http.message import Request, Response
+from core.rpc.queue_client import QueueClient
 from proxy.caller import Identity
 from queued.sns.api import SnsApi
 from queued.sqs.api import SqsApi
@@ -27,7 +28,7 @@ class MessagingPort:
         root = RootCredentials("A" * 20, "S" * 40, "admin:admin", "key", "AUTH_admin", b"k" * 32)
         self._env = env
         self._authenticator = StaticAuthenticator(env, root)
-        self._apis: dict[str, Any] = {}
+        self._apis: dict[str, ZaqarApi | SqsApi | SnsApi] = {}
         self.after_call: Callable[[object], None] = lambda _: None
 
     def reset(self) -> None:
@@ -53,7 +54,7 @@ class MessagingPort:
         self, method: str, path: str, body: Any = None, *, headers: dict[str, str] | None = None
     ) -> Reply:
         """Send one request to the API that the first part of the path selects."""
-        client = DaemonClient(self, "https://cloud.test:5000")
+        client = DaemonClient(cast("QueueClient", self), "https://cloud.test:5000")
         reply = await client.call(method, path, body, headers=headers)
         self.after_call((method, path.partition("?")[0], (headers or {}).get("X-Amz-Target"), body))
         return reply
@@ -62,7 +63,11 @@ class MessagingPort:
         """Serve a request, like `core.rpc.queue_client.QueueClient.relay`."""
         if not self._apis:
             self._service = QueueRing(self._env).daemon()
-            classes = {"zaqar": ZaqarApi, "sqs": SqsApi, "sns": SnsApi}
+            classes: dict[str, type[ZaqarApi | SqsApi | SnsApi]] = {
+                "zaqar": ZaqarApi,
+                "sqs": SqsApi,
+                "sns": SnsApi,
+            }
             self._apis = {
                 name: api_class(self._service, self._authenticator, "RegionOne")
                 for name, api_class in classes.items()

@@ -64,7 +64,8 @@ class MigrationHarness:
             agents = [
                 agent for name, agent in harness.agents.items() if not harness.apis[name].down
             ]
-            return [asyncio.create_task(part.run_forever()) for part in (harness.worker, *agents)]
+            loops = [harness.worker.run_forever(), *(agent.run_forever() for agent in agents)]
+            return [asyncio.create_task(loop) for loop in loops]
 
         tasks = harness.run(begin())
         try:

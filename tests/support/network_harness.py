@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import json
 import threading
+from collections.abc import Awaitable
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -44,6 +45,7 @@ PATHS = {
     "address_group": "address-groups",
 }
 Item = dict[str, Any]
+T = TypeVar("T")
 
 
 class NetworkHarness:
@@ -72,7 +74,7 @@ class NetworkHarness:
         self.app = API.create_app(self.service, authenticate, "http://cloud.test:5000")
         self._tokens: dict[str, str] = {}
 
-    def run(self, coroutine: Any) -> Any:
+    def run(self, coroutine: Awaitable[T]) -> T:
         """Run a coroutine in the harness's event loop."""
         return self.loop.run_until_complete(coroutine)
 

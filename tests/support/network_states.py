@@ -60,7 +60,8 @@ def rules(draw: Any) -> Rule:
         draw(st.sampled_from(["ingress", "egress"])),
         draw(st.sampled_from(["IPv4", "IPv6"])),
         protocol,
-        *ports,
+        ports[0],
+        ports[1],
         remote_cidrs=tuple(draw(st.lists(st.sampled_from(CIDRS), max_size=2))),
         remote_group=draw(st.sampled_from(["", "", *GROUPS])),
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 from urllib.parse import urlencode
 
 import botocore.session
@@ -93,7 +93,8 @@ class OrchestrationHarness(ComputeHarness):
         self.objects = ObjectStore(self.env)
         containers = Containers(self.objects, self.objects.token_for, "http://cloud.test:8080")
         self.queues = MessagingPort(self.env)
-        self.stack_users = StackUsers(None)  # The `identity` fixture supplies the service.
+        # The `identity` fixture supplies the service.
+        self.stack_users = StackUsers(cast("Authority", None))
         messaging = Messaging(
             self.queues,
             self.queues.token_for,
@@ -228,7 +229,7 @@ class OrchestrationHarness(ComputeHarness):
                 query = stacks.TABLE.select().where(stacks.TABLE.c.name == name)
                 newest = await rows.fetch_one(db, query.order_by(stacks.TABLE.c.created_us.desc()))
             assert newest is not None
-            return newest
+            return dict(newest)
 
         stack_row: JsonObject = self.run(read())
         return stack_row

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from core.env import Env
 from core.settings.queue import QueueSettings
 from proxy.encryption.master_keys import FixedMasterKeys
@@ -9,6 +11,7 @@ from queued.engine import messages, queues
 from queued.engine.messages import Outgoing, Received, Sent
 from queued.engine.payload import Payload, encode_payload
 from queued.engine.records import Queue
+from queued.engine.transaction import Transaction
 from queued.service import QueueService
 from queued.storage.project import Project
 from queued.storage.project_log import ACCOUNT
@@ -26,7 +29,7 @@ class QueueRing:
         self.objects = StoreObjects(self.store, ACCOUNT)
         self.masters = FixedMasterKeys(b"k" * 32)
 
-    def daemon(self, **settings) -> QueueService:
+    def daemon(self, **settings: Any) -> QueueService:
         """Start a daemon with no cached state. The arguments are fields of `QueueSettings`."""
         return QueueService(self.env, self.objects, self.masters, QueueSettings(**settings))
 
@@ -36,19 +39,24 @@ class QueueRing:
         return sum([(await self.objects.find(project_id, name)).size for name in names])
 
 
-async def create_queue(project: Project, name: str, **settings) -> Queue:
+async def create_queue(project: Project, name: str, **settings: Any) -> Queue:
     return await project.run(lambda t: queues.create(t, Queue(name, **settings)))
 
 
-async def send(project: Project, name: str, body: str, **options) -> Sent:
+async def send(project: Project, name: str, body: str, **options: Any) -> Sent:
     outgoing = Outgoing(encode_payload(Payload(body)), **options)
     return await project.run(lambda t: messages.send(t, queues.get(t, name), outgoing))
 
 
 async def receive(
-    project: Project, name: str, limit=10, visibility_s=30, wait_s=0, attempt_id=""
+    project: Project,
+    name: str,
+    limit: int = 10,
+    visibility_s: int = 30,
+    wait_s: float = 0,
+    attempt_id: str = "",
 ) -> list[Received]:
-    def operation(t):
+    def operation(t: Transaction) -> list[Received]:
         return messages.receive(t, queues.get(t, name), limit, visibility_s, attempt_id)
 
     return await project.poll(operation, name, wait_s)
@@ -58,5 +66,11 @@ async def delete(project: Project, name: str, received: Received) -> None:
     await project.run(lambda t: messages.delete(t, queues.get(t, name), received.receipt_handle))
 
 
+async def payloads(project: Project, received: list[Received]) -> list[Payload]:
+    stored = await project.payloads([item.message for item in received])
+    assert None not in stored
+    return [payload for payload in stored if payload is not None]
+
+
 async def bodies(project: Project, received: list[Received]) -> list[str]:
-    return [payload.body for payload in await project.payloads([r.message for r in received])]
+    return [payload.body for payload in await payloads(project, received)]

@@ -33,7 +33,7 @@ def export_previous_release(
     directory: Path, revision: str = PREVIOUS_REVISION, omitted: Sequence[str] = ("tests", "docs")
 ) -> Path:
     """Export the previous release into an empty directory, or skip the test without git history."""
-    command = ["git", "-C", ROOT, "archive", revision, "--", ".", *(f":!{n}" for n in omitted)]
+    command = ["git", "-C", str(ROOT), "archive", revision, "--", ".", *(f":!{n}" for n in omitted)]
     export = subprocess.run(command, capture_output=True, check=False)
     if export.returncode:
         pytest.skip(f"cannot export {revision}: {export.stderr.decode()}")

@@ -46,11 +46,13 @@ class ServedHarness:
 
     async def _open(self, password: str) -> None:
         harness, policy = self.harness, self.harness.directory / "policy"
-        files = {
-            "policy_file": policy / "identity.yaml",
-            "federation_file": policy / "federation.yaml",
-        }
-        authority = await open_service(harness.env, harness.database, harness.keyring, **files)
+        authority = await open_service(
+            harness.env,
+            harness.database,
+            harness.keyring,
+            policy_file=policy / "identity.yaml",
+            federation_file=policy / "federation.yaml",
+        )
         plan = BootstrapPlan(
             admin_name="admin",
             admin_password=password,

@@ -10,7 +10,7 @@ import random
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from io import BytesIO
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
 import botocore.session
@@ -22,18 +22,22 @@ from botocore.config import Config
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
+from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from urllib3 import HTTPResponse
 
 from core.auth.identity import Identity as Verified
 from core.http.client import Reply
 from core.http.message import Request, Response
+from core.rpc.service_server import read_response_body
 from proxy.caller import IamAttributes, caller_of
 from queued.delivery.webhooks import Webhook
 from queued.delivery.worker import DeliveryWorker
 from queued.engine.payload import Payload
 from queued.internal import InternalApi
+from queued.service import QueueService
 from queued.sns import signing
 from queued.sns.api import SnsApi
+from queued.storage.project import Operation
 from sim.env import SimEnv
 from sim.loop import SimLoop
 from tests.support import queue_engine
@@ -43,6 +47,7 @@ ACCOUNTS = {"p": "1" * 12, "other": "2" * 12}
 SIGNED_FIELDS = (
     "Message", "MessageId", "Subject", "SubscribeURL", "Timestamp", "Token", "TopicArn", "Type",
 )  # fmt: skip
+T = TypeVar("T")
 _SESSION = botocore.session.get_session()
 
 
@@ -51,6 +56,7 @@ def verify_signature(envelope: dict[str, str], certificate_pem: bytes) -> None:
     text = "".join(f"{name}\n{envelope[name]}\n" for name in SIGNED_FIELDS if name in envelope)
     digest = {"1": hashes.SHA1, "2": hashes.SHA256}[envelope["SignatureVersion"]]()
     key = x509.load_pem_x509_certificate(certificate_pem).public_key()
+    assert isinstance(key, RSAPublicKey)
     key.verify(base64.b64decode(envelope["Signature"]), text.encode(), PKCS1v15(), digest)
 
 
@@ -70,6 +76,8 @@ class Posted(NamedTuple):
 class SnsHarness:
     """One daemon. `statuses` has each URL's response, where None means no response at all."""
 
+    service: QueueService
+
     def __init__(self, loop: SimLoop) -> None:
         self.loop = loop
         self.run = loop.run_until_complete
@@ -79,13 +87,12 @@ class SnsHarness:
         self.authenticator.numbers = {f"AUTH_{name}": ACCOUNTS[name] for name in ACCOUNTS}
         self.posted: list[Posted] = []
         self.statuses: dict[str, int | None] = {}
-        self.service = None
         self.restart()
         self.sns = self.client()
 
-    def restart(self, *, real_http: bool = False, **settings) -> None:
+    def restart(self, *, real_http: bool = False, **settings: Any) -> None:
         async def start() -> None:
-            if self.service is not None:
+            if hasattr(self, "service"):
                 self.service.close()
             service = self.service = self.ring.daemon(**settings)
             service.site = "http://c/sns"
@@ -97,7 +104,9 @@ class SnsHarness:
 
         self.run(start())
 
-    def client(self, project: str = "p", role: str = "member", policy: dict | None = None):
+    def client(
+        self, project: str = "p", role: str = "member", policy: dict[str, Any] | None = None
+    ) -> Any:
         token = f"token{len(self.authenticator.callers)}"
         identity = caller_of(Verified(user_id="u", project_id=project, roles=(role,)))
         if policy is not None:
@@ -110,8 +119,9 @@ class SnsHarness:
         )
         client = _SESSION.create_client("sns", "here", endpoint_url="http://c/sns", config=config)
 
-        def send(request, **_) -> AWSResponse:
+        def send(request: Any, **_: object) -> AWSResponse:
             response = self.request(request.url, request.body.encode(), x_auth_token=token)
+            assert isinstance(response.body, bytes)
             raw = HTTPResponse(BytesIO(response.body), preload_content=False)
             return AWSResponse(request.url, response.status, dict(response.headers), raw)
 
@@ -129,10 +139,10 @@ class SnsHarness:
     def wait(self, seconds: float = 0.5) -> None:
         self.run(asyncio.sleep(seconds))
 
-    def transact(self, operation, project: str = "p") -> Any:
+    def transact(self, operation: Operation[T], project: str = "p") -> T:
         return self.run(self.service.project(project).run(operation))
 
-    def queue(self, name: str, project: str = "p", **settings) -> str:
+    def queue(self, name: str, project: str = "p", **settings: Any) -> str:
         async def create() -> None:
             fifo = name.endswith(".fifo")
             target = self.service.project(project)
@@ -147,7 +157,7 @@ class SnsHarness:
         async def receive() -> list[Payload]:
             target = self.service.project(project)
             received = await queue_engine.receive(target, name, limit=100_000)
-            payloads = await target.payloads([item.message for item in received])
+            payloads = await queue_engine.payloads(target, received)
             await asyncio.gather(*(queue_engine.delete(target, name, item) for item in received))
             return payloads
 
@@ -156,11 +166,11 @@ class SnsHarness:
     def bodies(self, name: str, project: str = "p") -> list[str]:
         return [payload.body for payload in self.drain(name, project)]
 
-    def subscribe(self, topic: str, endpoint: str, client=None, **attributes) -> str:
+    def subscribe(self, topic: str, endpoint: str, client: Any = None, **attributes: object) -> str:
         """Subscribe a queue or a URL, which is confirmed. Values that are not text become JSON."""
         protocol = "sqs" if endpoint.startswith("arn:") else endpoint.partition(":")[0]
         texts = {k: v if isinstance(v, str) else json.dumps(v) for k, v in attributes.items()}
-        arn = (client or self.sns).subscribe(
+        arn: str = (client or self.sns).subscribe(
             TopicArn=topic,
             Protocol=protocol,
             Endpoint=endpoint,
@@ -173,20 +183,22 @@ class SnsHarness:
         return arn
 
     def verify(self, envelope: dict[str, str]) -> None:
-        verify_signature(envelope, self.request(envelope["SigningCertURL"]).body)
+        certificate = self.request(envelope["SigningCertURL"]).body
+        assert isinstance(certificate, bytes)
+        verify_signature(envelope, certificate)
 
     async def _post(self, url: str, webhook: Webhook) -> int:
         self.posted.append(Posted(self.loop.time(), url, *webhook))
         status = self.statuses.get(url, 200)
         if status is None:
-            await asyncio.Event().wait()
+            return await asyncio.Future[int]()
         return status
 
 
 async def _call_internal(api: InternalApi, path: str, body: object = None) -> Reply:
     data = body if isinstance(body, bytes) else msgspec.json.encode(body)
     response = await api.handle(Request("POST", path, "", {}), data)
-    return Reply(response.status, dict(response.headers), response.body)
+    return Reply(response.status, dict(response.headers), await read_response_body(response))
 
 
 _generate_once = functools.cache(

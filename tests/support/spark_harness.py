@@ -173,7 +173,7 @@ class SparkHarness(GuestHarness):
         """Return the result of GetJobRun."""
         return self.emr.get_job_run(**ids)["jobRun"]
 
-    def wait_for(self, ids: JsonObject, *states: str, timeout_s: float = 600) -> Any:
+    def wait_for_run(self, ids: JsonObject, *states: str, timeout_s: float = 600) -> Any:
         """Wait until a run has one of the states, by default a final one, and return the run."""
         self.wait_until(lambda: self.job_run(ids)["state"] in (states or FINAL_STATES), timeout_s)
         return self.job_run(ids)

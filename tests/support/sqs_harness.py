@@ -122,29 +122,28 @@ class SqsClient:
         if response.status != 200:
             raise ClientError(result, action)
         assert result.pop("ResponseMetadata")["RequestId"] == "request-1"
-        return result
+        return dict(result)
 
     async def error(self, action: str, **parameters: Any) -> str:
         """Return the error code of a call without its legacy prefix, or "" if the call succeeds."""
         try:
             await self(action, **parameters)
         except ClientError as error:
-            return error.response["Error"]["Code"].removeprefix("AWS.SimpleQueueService.")
+            return str(error.response["Error"]["Code"]).removeprefix("AWS.SimpleQueueService.")
         return ""
 
     async def create(self, name: str, **attributes: str) -> str:
         """Create a queue, and return its URL."""
         if name.endswith(".fifo"):
             attributes["FifoQueue"] = "true"
-        return (await self("CreateQueue", QueueName=name, Attributes=attributes))["QueueUrl"]
+        return str((await self("CreateQueue", QueueName=name, Attributes=attributes))["QueueUrl"])
 
     async def attributes(self, url: str) -> dict[str, str]:
         """Return all attributes of a queue."""
-        return (await self("GetQueueAttributes", QueueUrl=url, AttributeNames=["All"]))[
-            "Attributes"
-        ]
+        result = await self("GetQueueAttributes", QueueUrl=url, AttributeNames=["All"])
+        return dict(result["Attributes"])
 
     async def receive(self, url: str, **options: Any) -> list[dict[str, Any]]:
         """Receive up to ten messages with their system attributes."""
         options = {"MaxNumberOfMessages": 10, "MessageSystemAttributeNames": ["All"], **options}
-        return (await self("ReceiveMessage", QueueUrl=url, **options)).get("Messages", [])
+        return list((await self("ReceiveMessage", QueueUrl=url, **options)).get("Messages", []))

@@ -59,7 +59,7 @@ class TelemetryHarness(OrchestrationHarness):
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
         self.points = MemoryPoints()
-        self.objects = MemoryStore(self.env.wall_us, POLICIES)
+        self.store = MemoryStore(self.env.wall_us, POLICIES)
         self.meterd = Service(
             self.env,
             self.database,
@@ -72,8 +72,8 @@ class TelemetryHarness(OrchestrationHarness):
             self.roles_of,
             self.is_owner_active,
             policy_dir=directory / "policy",
-            account_of=partial(get_account_usage, self.objects),
-            buckets_of=partial(list_bucket_names, self.objects),
+            account_of=partial(get_account_usage, self.store),
+            buckets_of=partial(list_bucket_names, self.store),
         )
         self.write_settings()
         self.run(migrate(self.database, SCHEMA))
@@ -108,10 +108,18 @@ class TelemetryHarness(OrchestrationHarness):
         async def add() -> None:
             async with self.database.write() as db:
                 for name, project_id in PROJECTS.items():
-                    row = {"id": project_id, "name": name, "description": "", "enabled": True}
-                    row |= {"is_domain": False, "options": {}, "extra": {}}
-                    within = dict.fromkeys(("domain_id", "parent_id"), f"of {name}")
-                    await rows.insert(db, project.project, row | within)
+                    row = project.ProjectRow(
+                        id=project_id,
+                        domain_id=f"of {name}",
+                        parent_id=f"of {name}",
+                        name=name,
+                        description="",
+                        enabled=True,
+                        is_domain=False,
+                        options={},
+                        extra={},
+                    )
+                    await rows.insert(db, project.project, row)
 
         self.run(add())
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from typing import Any, cast
 from urllib.parse import parse_qsl
 
 from core.errors import RingstackError
@@ -37,8 +37,8 @@ class WatchedMetrics:
         self._resources: list[str] = []
         self._ids = [METRIC]
         harness.run(self._rename(harness.metric("POST", "/v1/metric", POLICY).body["id"]))
-        self._apps: dict[str, Any] = harness.service.apps._apps
-        self._apps |= dict.fromkeys(("/metric", "/prometheus"), self)
+        self._apps = cast("dict[str, object]", harness.service.apps._apps)
+        self._apps["/metric"] = self._apps["/prometheus"] = self
         self._read = harness.points.read
         harness.points.read = self._read_or_fail  # type: ignore[method-assign]
 
@@ -85,10 +85,10 @@ class WatchedMetrics:
         points = Incoming(times, list(map(float, self.values)), 86_400)
         await service.measures.write(dict.fromkeys(self._ids, points) if times else {})
 
-    async def _read_or_fail(self, *arguments: Any) -> Any:
+    async def _read_or_fail(self, *arguments: Any, **options: Any) -> Any:
         if self.failure is not None:
             raise self.failure
-        return await self._read(*arguments)
+        return await self._read(*arguments, **options)
 
     def close(self) -> None:
         """Restore the harness and delete the added metrics and resources."""

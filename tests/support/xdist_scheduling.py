@@ -19,7 +19,7 @@ SPLIT_BY_TEST = (
 TIDY = "tests/tidy/"  # All its files share the parsed source code.
 
 
-class ByFile(LoadScopeScheduling):
+class ByFile(LoadScopeScheduling):  # type: ignore[misc]  # xdist has no type information.
     """A scheduler that assigns whole files to workers, except for those in `SPLIT_BY_TEST`."""
 
     def _split_scope(self, nodeid: str) -> str:

@@ -63,7 +63,7 @@ def private_harness(tmp_path: Path) -> Iterator[TelemetryHarness]:
     with contextlib.closing(TelemetryHarness(tmp_path)) as harness:
         harness.add_projects()
         for name in ("a", "b"):
-            harness.run(harness.objects.create_container(ACCOUNT, name, policy=None, change={}))
+            harness.run(harness.store.create_container(ACCOUNT, name, policy=None, change={}))
         yield harness
 
 
@@ -88,7 +88,7 @@ def test_buckets_are_measured_until_they_are_deleted(private_harness: TelemetryH
         raise Unavailable("NoAnswer", project_id)
 
     private_harness.run(
-        private_harness.objects.put_bytes(
+        private_harness.store.put_bytes(
             ObjectName(ACCOUNT, "a", "x"), b"12345", Draft("", {}, etag="e")
         )
     )
@@ -96,7 +96,7 @@ def test_buckets_are_measured_until_they_are_deleted(private_harness: TelemetryH
     sizes = [total(private_harness, name, "storage.containers.objects.size") for name in "ab"]
     assert (sizes, total(private_harness, "", "storage.objects.size")) == ([5, 0], 5)
     assert resources(private_harness, "other") == {}
-    private_harness.run(private_harness.objects.delete_container(ACCOUNT, "b"))
+    private_harness.run(private_harness.store.delete_container(ACCOUNT, "b"))
     for service, ended in (
         (replace(private_harness.meterd, account_of=away), []),
         (private_harness.meterd, ["b"]),
@@ -173,7 +173,7 @@ def test_only_the_most_recently_deleted_buckets_are_kept(private_harness: Teleme
     pollsters = Pollsters(private_harness.meterd)
     for name in "ab":
         private_harness.run(pollsters.poll())
-        private_harness.run(private_harness.objects.delete_container(ACCOUNT, name))
+        private_harness.run(private_harness.store.delete_container(ACCOUNT, name))
         private_harness.env.advance(600)
     private_harness.run(pollsters.poll())
     registry = ResourceRegistry(private_harness.meterd)
@@ -201,7 +201,7 @@ def plotted_values(harness: TelemetryHarness, query: str) -> dict[str, float]:
 
 def test_console_query_finds_the_size_of_a_bucket(private_harness: TelemetryHarness) -> None:
     private_harness.run(
-        private_harness.objects.put_bytes(
+        private_harness.store.put_bytes(
             ObjectName(ACCOUNT, "a", "x"), b"123", Draft("", {}, etag="e")
         )
     )
