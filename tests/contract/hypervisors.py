@@ -42,6 +42,7 @@ async def libvirt_hypervisor(
 
     Its guests can reach the `Exports` of the directory `exports`, which defaults to `root`.
     """
+    tool_install.require_root("run guests")
     with tool_install.install_lock():
         compute_prerequisites.install()
     nbd_tools.install("qemu-img")

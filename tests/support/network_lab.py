@@ -69,7 +69,8 @@ def missing() -> set[str]:
 
 
 def install() -> None:
-    """Install the Debian packages that the agent and these tests need."""
+    """Install the Debian packages that the agent and these tests need, or skip without root."""
+    tool_install.require_root("create network namespaces")
     tool_install.debian(missing)
 
 

@@ -25,6 +25,7 @@ def program(name: str) -> Path:
         return Path(installed)
     with tool_install.install_lock():
         if not UNPACKED.exists():
+            tool_install.require_root("update the package lists and download Prometheus")
             with tempfile.TemporaryDirectory(dir=UNPACKED.parent) as directory:
                 tool_install.run("apt-get", "update", "-qq")
                 tool_install.run("env", "-C", directory, "apt-get", "download", "prometheus")

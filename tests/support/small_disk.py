@@ -8,6 +8,8 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+from tests.support.tool_install import require_root
+
 
 def command(*arguments: str | Path) -> str:
     """Run a system command and return its output."""
@@ -21,6 +23,7 @@ def command(*arguments: str | Path) -> str:
 @contextlib.contextmanager
 def small_disk(path: Path, size_mib: int) -> Iterator[Path]:
     """Mount a tmpfs, or else a loop-mounted ext4 image, at `path`; this requires root."""
+    require_root("mount a file system")
     path.mkdir(parents=True, exist_ok=True)
     try:
         command("mount", "-t", "tmpfs", "-o", f"size={size_mib}m", "tmpfs", path)

@@ -13,16 +13,27 @@ import venv
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import pytest
+
 LOCK = Path(tempfile.gettempdir()) / "ringstack-tests-installing.lock"
 TIMEOUT_S = 900
 STAMP = "installed"
 PROGRAMS = Path(__file__).parents[2] / ".venv" / "programs"
 
 
+def require_root(purpose: str) -> None:
+    """Skip the current test unless it runs as root. `purpose` starts with a verb."""
+    if os.geteuid() != 0:
+        pytest.skip(f"needs root to {purpose}")
+
+
 @contextlib.contextmanager
 def install_lock() -> Iterator[None]:
-    """Hold the machine-wide installation lock."""
-    with LOCK.open("w") as lock:
+    """Hold the machine-wide installation lock, whose file may belong to another user."""
+    with contextlib.suppress(FileExistsError):
+        LOCK.touch(exist_ok=False)
+        LOCK.chmod(0o644)
+    with LOCK.open() as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
@@ -42,9 +53,10 @@ def run(*command: str | Path) -> str:
 
 
 def debian(missing: Callable[[], set[str]]) -> None:
-    """Install the Debian packages that `missing` returns, if any."""
-    if not missing():
+    """Install the Debian packages that `missing` returns. Without root, skip the test instead."""
+    if not (packages := missing()):
         return
+    require_root(f"install the Debian packages {', '.join(sorted(packages))}")
     with install_lock():
         packages = missing()  # Another worker may have installed them meanwhile.
         if packages:

@@ -39,6 +39,7 @@ LONG_SUITE_VICTIMS = {"compute", "network", "blockd"}  # These are tested only i
 @pytest.fixture(scope="module")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     """Provide a cloud that runs guests, with its default seeded resources."""
+    tool_install.require_root("run guests")
     with tool_install.install_lock():
         compute_prerequisites.install()
         guest_image.install_tools()
