@@ -16,7 +16,11 @@ from tests.support.postgres import PostgresServer
 from tests.support.row_checks import checked_writes
 from tests.support.xdist_scheduling import ByFile
 
-pytest_plugins = ["tests.support.duration_plugin", "tests.support.long_plugin"]
+pytest_plugins = [
+    "tests.support.cost_limit",
+    "tests.support.duration_plugin",
+    "tests.support.long_plugin",
+]
 
 settings.register_profile(
     "ci", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]

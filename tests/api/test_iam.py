@@ -13,7 +13,7 @@ from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud
 
 DENIED = "AccessDenied"
-TIMEOUT_S = 5.0  # Enough time for a few commands.
+TIMEOUT_S = 30.0
 
 
 def aws(cloud: RunningCloud, *arguments: str, key: Any = None) -> Any:

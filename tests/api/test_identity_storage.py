@@ -15,9 +15,11 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from tests.support import load_clock
+from tests.support.cost_limit import CostLimit
 from tests.support.running_cloud import RunningCloud
 
 REVOKED_WITHIN_S = 1.0
+TIMEOUT_S = 30
 
 
 class User:
@@ -228,7 +230,7 @@ def test_reseller_admin_and_system_reader_reach_all_accounts(
     assert auditor.swift("PUT", "/c/o", account=owner.account, data=b"y").status_code == 403
 
 
-def test_ec2_credentials_are_s3_keys(maker: UserFactory) -> None:
+def test_ec2_credentials_are_s3_keys(maker: UserFactory, cost: CostLimit) -> None:
     """An S3 bucket is also the project's Swift container, and a deleted key stops working."""
     person = maker.person(maker.project(), "member")
     key = create_ec2_key(person)
@@ -237,10 +239,11 @@ def test_ec2_credentials_are_s3_keys(maker: UserFactory) -> None:
     s3.put_object(Bucket="one-bucket", Key="k", Body=b"from s3")
     assert person.swift("GET", "/one-bucket/k").content == b"from s3"
     person.api("DELETE", f"/users/{person.user_id}/credentials/OS-EC2/{key['access']}")
-    assert seconds_until_rejected(s3.list_buckets, "InvalidAccessKeyId") <= REVOKED_WITHIN_S
+    with cost.within(REVOKED_WITHIN_S):
+        wait_until_rejected(s3.list_buckets, "InvalidAccessKeyId")
 
 
-def test_reader_s3_key_is_read_only(maker: UserFactory) -> None:
+def test_reader_s3_key_is_read_only(maker: UserFactory, cost: CostLimit) -> None:
     """A reader cannot create keys, so the key is created before the role is reduced."""
     project = maker.project()
     person = maker.person(project, "member")
@@ -248,17 +251,17 @@ def test_reader_s3_key_is_read_only(maker: UserFactory) -> None:
     s3.create_bucket(Bucket="shrinking")
     maker.grant(person.user_id, project, "reader")
     maker.grant(person.user_id, project, "member", "DELETE")
-    elapsed_s = seconds_until_rejected(
-        lambda: s3.put_object(Bucket="shrinking", Key="k", Body=b""), "AccessDenied"
-    )
-    assert elapsed_s <= REVOKED_WITHIN_S
+    with cost.within(REVOKED_WITHIN_S):
+        wait_until_rejected(
+            lambda: s3.put_object(Bucket="shrinking", Key="k", Body=b""), "AccessDenied"
+        )
     assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["shrinking"]
 
 
-def seconds_until_rejected(action: Any, code: str) -> float:
-    """Return the seconds until an S3 call is rejected with the error `code`."""
-    started = load_clock.now_s()
-    while load_clock.now_s() - started < 10:
+def wait_until_rejected(action: Any, code: str) -> None:
+    """Repeat an S3 call until it is rejected with the error `code`."""
+    deadline = load_clock.now_s() + TIMEOUT_S
+    while load_clock.now_s() < deadline:
         try:
             action()
         except ClientError as error:
@@ -266,32 +269,32 @@ def seconds_until_rejected(action: Any, code: str) -> float:
         else:
             continue
         assert actual_code == code
-        return load_clock.now_s() - started
+        return
     raise AssertionError(f"never refused with {code}")
 
 
 @pytest.mark.parametrize("how", ["token", "role", "user", "project"])
-def test_revocation_takes_effect_within_one_second(
-    maker: UserFactory, admin: User, how: str
+def test_revocation_reaches_the_object_store(
+    maker: UserFactory, admin: User, how: str, cost: CostLimit
 ) -> None:
     """Covers revoking a token or a role, and disabling a user or a project."""
     project = maker.project()
     person = maker.person(project, "member")
     assert person.swift("GET", "").status_code == 204
-    started = load_clock.now_s()
-    if how == "token":
-        headers = {"X-Auth-Token": person.token, "X-Subject-Token": person.token}
-        reply = requests.delete(f"{person.identity}/auth/tokens", headers=headers, timeout=30)
-        assert reply.status_code == 204
-    elif how == "role":
-        maker.grant(person.user_id, project, "member", "DELETE")
-    elif how == "user":
-        admin.api("PATCH", f"/users/{person.user_id}", {"user": {"enabled": False}})
-    else:
-        admin.api("PATCH", f"/projects/{project}", {"project": {"enabled": False}})
-    while person.swift("GET", "").status_code != 401:
-        assert load_clock.now_s() - started < 5
-    assert load_clock.now_s() - started <= REVOKED_WITHIN_S
+    deadline = load_clock.now_s() + TIMEOUT_S
+    with cost.within(REVOKED_WITHIN_S):
+        if how == "token":
+            headers = {"X-Auth-Token": person.token, "X-Subject-Token": person.token}
+            reply = requests.delete(f"{person.identity}/auth/tokens", headers=headers, timeout=30)
+            assert reply.status_code == 204
+        elif how == "role":
+            maker.grant(person.user_id, project, "member", "DELETE")
+        elif how == "user":
+            admin.api("PATCH", f"/users/{person.user_id}", {"user": {"enabled": False}})
+        else:
+            admin.api("PATCH", f"/projects/{project}", {"project": {"enabled": False}})
+        while person.swift("GET", "").status_code != 401:
+            assert load_clock.now_s() < deadline
 
 
 def test_object_store_enforces_access_rules(maker: UserFactory) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -14,6 +13,7 @@ from core.errors import Refused
 from dashboard.pages.compute.stack_source import Source, files_by_path
 from tests.dashboard.console_client import LoadedPage
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
+from tests.support.cost_limit import CostLimit
 
 TEMPLATE = """heat_template_version: 2018-08-31
 parameter_groups: [{label: Login, parameters: [password]}]
@@ -221,11 +221,11 @@ def test_unused_and_ambiguous_files_are_rejected() -> None:
         files_by_path(Source("[{get_file: web/a.sh}, {get_file: db/a.sh}]", {"a.sh": ""}))
 
 
-def test_matching_files_to_paths_takes_linear_time() -> None:
+def test_matching_files_to_paths_has_bounded_cost(cost: CostLimit) -> None:
     template = " ".join(f"type:d/{number}" for number in range(30_000))
-    start_s = time.thread_time()
-    files = files_by_path(Source(template, {str(number): "" for number in range(290)}))
-    assert (len(files), time.thread_time() - start_s < 0.5) == (580, True)
+    with cost.at_most(calls=400_000, cpu_s=0.5):
+        files = files_by_path(Source(template, {str(number): "" for number in range(290)}))
+    assert len(files) == 580
 
 
 def test_size_of_the_form_is_limited(user: ConsoleUser) -> None:

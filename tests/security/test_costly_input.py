@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -20,6 +19,7 @@ from meterd.promql.query import parse_query, selector_of
 from stackd.db import stacks
 from stackd.fault import TemplateFault
 from stackd.template.pattern import matches_pattern
+from tests.support.cost_limit import CostLimit
 from tests.support.databases import recorded_statements
 from tests.support.ec2_client import ec2_client, error_code
 from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
@@ -66,8 +66,8 @@ def test_state_of_the_engine_is_not_adopted(harness: OrchestrationHarness) -> No
     assert harness.delete() == "DELETE_COMPLETE"
 
 
-def test_masking_is_fast_even_with_keys_of_an_earlier_release(
-    harness: OrchestrationHarness,
+def test_masking_has_bounded_cost_even_with_keys_of_an_earlier_release(
+    harness: OrchestrationHarness, cost: CostLimit
 ) -> None:
     key = "." * 1000 + "!"
     template = template_of(a=resource(SIGNED_URL, queue="q"))
@@ -79,12 +79,16 @@ def test_masking_is_fast_even_with_keys_of_an_earlier_release(
         async with harness.database.write() as db:
             await rows.update_where(db, stacks.RESOURCES, {"data": {"key": value}})
 
-    started_s = time.process_time()
-    for value, ending in ((key, ".******"), ("." * 20_000 + "!", ".!"), (["x"], ".!"), (".", ".!")):
-        harness.run(store(value))
-        reply = harness.stack("GET", f"{harness.path()}/template", who="demo:reader")
-        assert reply.body["description"].endswith(ending)
-    assert time.process_time() - started_s < 2
+    with cost.at_most(calls=60_000, cpu_s=2):
+        for value, ending in (
+            (key, ".******"),
+            ("." * 20_000 + "!", ".!"),
+            (["x"], ".!"),
+            (".", ".!"),
+        ):
+            harness.run(store(value))
+            reply = harness.stack("GET", f"{harness.path()}/template", who="demo:reader")
+            assert reply.body["description"].endswith(ending)
 
 
 @pytest.mark.parametrize(
@@ -107,18 +111,19 @@ def test_pattern_that_compiles_slowly_is_rejected(pattern: str) -> None:
     ],
     ids=["many", "comment", "classes", "unterminated"],
 )
-def test_query_that_parses_slowly_is_rejected(query: str) -> None:
-    started_s = time.process_time()
-    with pytest.raises(QueryError):
+def test_query_that_parses_slowly_is_rejected(query: str, cost: CostLimit) -> None:
+    with cost.at_most(calls=50_000, cpu_s=1), pytest.raises(QueryError):
         parse_query(query)
-    assert time.process_time() - started_s < 1
 
 
-def test_parser_does_not_compile_the_patterns_of_a_query() -> None:
-    started_s = time.process_time()
-    node = parse_query("{" + ",".join([r'a=~"\\w{100}"'] * 25) + r""",b!~'x\'|',c="~"}""")
-    assert selector_of(node)[-3:] == (("a", "=~", r"\w{100}"), ("b", "!~", "x'|"), ("c", "=", "~"))
-    assert time.process_time() - started_s < 0.3
+def test_parser_does_not_compile_the_patterns_of_a_query(cost: CostLimit) -> None:
+    with cost.at_most(calls=50_000, cpu_s=0.3):
+        node = parse_query("{" + ",".join([r'a=~"\\w{100}"'] * 25) + r""",b!~'x\'|',c="~"}""")
+        assert selector_of(node)[-3:] == (
+            ("a", "=~", r"\w{100}"),
+            ("b", "!~", "x'|"),
+            ("c", "=", "~"),
+        )
     with pytest.raises(QueryError, match="non-empty matcher"):
         parse_query('{a=~".*"}')
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from collections.abc import Iterator
 from itertools import product
 from pathlib import Path
@@ -30,6 +29,7 @@ from core.sql import rows
 from imaged import limits
 from imaged.db.images import TABLE
 from tests.support.compute_harness import PROJECTS, ComputeHarness
+from tests.support.cost_limit import CostLimit
 from tests.support.databases import recorded_statements
 from tests.support.identity_harness import DEMO_PASSWORD, IdentityHarness
 from tests.support.image_harness import ImageHarness
@@ -123,12 +123,11 @@ def first_server_row(harness: ComputeHarness) -> JsonObject:
     return server_row
 
 
-def test_worst_case_name_pattern_is_fast() -> None:
+def test_worst_case_name_pattern_has_bounded_cost(cost: CostLimit) -> None:
     """500 worst-case matches take under a second; a pattern that expands is rejected."""
     pattern = Pattern(WORST_CASE_PATTERN)
-    started = time.process_time()
-    assert not any(pattern.search(LONG_NAME) for _ in range(500))
-    assert time.process_time() - started < 1.0
+    with cost.at_most(calls=50_000, cpu_s=1.0):
+        assert not any(pattern.search(LONG_NAME) for _ in range(500))
     with pytest.raises(Fault, match="too complex"):
         Pattern("[ab]*a[ab]{900}c")
     Pattern(r"\d" * 60 + "[a-f]" * 20)
@@ -292,19 +291,18 @@ def test_long_network_listing_yields_to_other_tasks(network: NetworkHarness) -> 
     assert len(network.list("subnetpool", repeated)) == 2001
 
 
-def test_large_prefix_lists_are_cheap_and_bounded(network: NetworkHarness) -> None:
+def test_large_prefix_lists_are_cheap_and_bounded(network: NetworkHarness, cost: CostLimit) -> None:
     """Updating 1,000 prefixes is not quadratic, and more prefixes are rejected."""
     prefixes = [f"10.{n // 250}.{n % 250}.0/25" for n in range(1000)]
     pool = network.create("subnetpool", name="p", prefixes=prefixes, default_prefixlen=26)
     group = network.create("address_group", name="g", addresses=prefixes)
-    started = time.process_time()
-    assert network.update("subnetpool", pool["id"], prefixes=prefixes).status == 200
-    removed = {"prefixes": [f"10.{n // 250}.{n % 250}.8/32" for n in range(1000)]}
-    path = f"/subnetpools/{pool['id']}"
-    assert (
-        network.call("PUT", f"{path}/remove_prefixes", removed).status == 400
-    )  # The removal would split the pool into too many prefixes.
-    assert time.process_time() - started < 2.0
+    with cost.at_most(calls=9_000_000, cpu_s=2.0):
+        assert network.update("subnetpool", pool["id"], prefixes=prefixes).status == 200
+        removed = {"prefixes": [f"10.{n // 250}.{n % 250}.8/32" for n in range(1000)]}
+        path = f"/subnetpools/{pool['id']}"
+        assert (
+            network.call("PUT", f"{path}/remove_prefixes", removed).status == 400
+        )  # The removal would split the pool into too many prefixes.
     more = {"prefixes": ["192.168.0.0/24"]}
     assert network.call("PUT", f"{path}/add_prefixes", more).status == 400
     added = {"addresses": ["192.168.0.0/24"]}

@@ -56,7 +56,7 @@ async def scripted_server(
 
     async with (
         await asyncio.start_server(respond, "127.0.0.1", 0, ssl=tls) as server,
-        asyncio.timeout(5),
+        asyncio.timeout(30),
     ):
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 

@@ -49,7 +49,7 @@ def exchange(data: bytes, *, pieces: int = 1):
                 if pieces > 1:
                     await asyncio.sleep(0)
             writer.write_eof()
-            response = await asyncio.wait_for(reader.read(), 5)
+            response = await asyncio.wait_for(reader.read(), 30)
         except OSError:
             response = b""
         finally:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import time
 from pathlib import Path
 
 import pytest
@@ -17,6 +16,7 @@ from core.observability.log import AccessLog, JsonFormatter
 from core.observability.redaction import redacted
 from core.sql.database import Database
 from tests.support.compute_harness import ComputeHarness
+from tests.support.cost_limit import CostLimit
 from tests.support.virtual_time import World, run
 
 SECRET = "Sesam-0pen_u"
@@ -102,13 +102,12 @@ def test_access_log_redacts_secrets_in_paths(capfdbinary: pytest.CaptureFixture[
     assert SECRET.encode() not in output
 
 
-def test_redaction_is_fast_on_hostile_input() -> None:
+def test_redaction_has_bounded_cost_on_hostile_input(cost: CostLimit) -> None:
     """Redaction time must be linear in the length of a client-supplied path."""
     pieces = ("a", "://", "://:", "token", "token'", "token='\\", "rs1.", "cookie:", "secret    ")
     for piece in pieces:
-        started = time.process_time()
-        redacted((piece * 100_000)[:100_000] + "=")
-        assert time.process_time() - started < 2, piece
+        with cost.at_most(calls=50_000, cpu_s=2):
+            redacted((piece * 100_000)[:100_000] + "=")
 
 
 def test_console_token_is_redacted_in_logs(tmp_path: Path) -> None:

@@ -10,7 +10,6 @@ import asyncio
 import bz2
 import tarfile
 import threading
-import time
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -28,6 +27,7 @@ from imaged.worker import CONCURRENT_JOBS
 from proxy.s3.errors import S3Error
 from proxy.s3.form import FormParser, boundary_of
 from proxy.swift.tar_reader import TarReader, decompress
+from tests.support.cost_limit import CostLimit
 from tests.support.databases import open_database
 from tests.support.image_harness import ImageHarness
 
@@ -42,14 +42,15 @@ def images(tmp_path: Path) -> Iterator[ImageHarness]:
     harness.close()
 
 
-def test_access_rule_matching_is_fast_on_hostile_input() -> None:
+def test_access_rule_matching_has_bounded_cost_on_hostile_input(cost: CostLimit) -> None:
     """A tenant controls both the rules and the path that is matched against them."""
-    started = time.process_time()
-    rules = [AccessRule("compute", "GET", f"/{n}" * (n > 2) + "**a" * 60 + "**b") for n in range(9)]
-    assert not permits(rules, "compute", "GET", "/" + "a" * 16_000)
-    many = [AccessRule("compute", "GET", "/**" + f"a*{n}" * 40) for n in range(1000)]
-    assert not permits(many, "compute", "GET", "/" + "a" * 16_000)
-    assert time.process_time() - started < 2
+    with cost.at_most(calls=400_000, cpu_s=2):
+        rules = [
+            AccessRule("compute", "GET", f"/{n}" * (n > 2) + "**a" * 60 + "**b") for n in range(9)
+        ]
+        assert not permits(rules, "compute", "GET", "/" + "a" * 16_000)
+        many = [AccessRule("compute", "GET", "/**" + f"a*{n}" * 40) for n in range(1000)]
+        assert not permits(many, "compute", "GET", "/" + "a" * 16_000)
 
 
 @pytest.mark.parametrize(
@@ -70,24 +71,24 @@ def test_access_rule_wildcard_matching(rule: str, fitting: list[str], others: li
 
 
 @pytest.mark.parametrize("line", [b"a=" + b" " * 100_000 + b'"x"y', b"a\n" * 500_000])
-def test_image_descriptor_parsing_is_fast_on_hostile_input(line: bytes) -> None:
+def test_image_descriptor_parsing_has_bounded_cost_on_hostile_input(
+    line: bytes, cost: CostLimit
+) -> None:
     """Uploads are inspected on the event loop that serves all requests."""
-    started = time.process_time()
-    assert descriptor_problems(line)
-    assert time.process_time() - started < 1
+    with cost.at_most(calls=2_000_000, cpu_s=1):
+        assert descriptor_problems(line)
 
 
 @pytest.mark.parametrize("text", ['"' + ";" * 60_000, ";" * 60_000, '"' + '\\";' * 20_000])
-def test_form_parsing_is_fast_on_hostile_input(text: str) -> None:
+def test_form_parsing_has_bounded_cost_on_hostile_input(text: str, cost: CostLimit) -> None:
     """Forms are parsed before authentication, including their type and field headers."""
-    started = time.process_time()
-    with pytest.raises(S3Error):
-        boundary_of("multipart/form-data; boundary=x; " + text)
-    head = '\r\n--x\r\nContent-Disposition: form-data; name="%x"%s\r\n\r\n'
-    for more, count in ((f"; {text[:7900]}", 30), ("", 4000)):
+    with cost.at_most(calls=600_000, cpu_s=1):
         with pytest.raises(S3Error):
-            FormParser(b"x").feed("".join(head % (n, more) for n in range(count)).encode())
-    assert time.process_time() - started < 1
+            boundary_of("multipart/form-data; boundary=x; " + text)
+        head = '\r\n--x\r\nContent-Disposition: form-data; name="%x"%s\r\n\r\n'
+        for more, count in ((f"; {text[:7900]}", 30), ("", 4000)):
+            with pytest.raises(S3Error):
+                FormParser(b"x").feed("".join(head % (n, more) for n in range(count)).encode())
 
 
 def test_decompression_bomb_yields_to_other_tasks() -> None:
@@ -117,7 +118,7 @@ def test_decompression_bomb_yields_to_other_tasks() -> None:
         return count
 
     for size in (len(compressed), 1):
-        assert asyncio.run(work(size)) >= 30
+        assert asyncio.run(work(size)) >= 30  # About one turn for each 256 KiB of output.
 
 
 def test_long_work_is_shared_fairly_between_projects() -> None:
@@ -139,7 +140,7 @@ def test_long_work_is_shared_fairly_between_projects() -> None:
 
     asyncio.run(work())
     assert slices["customer"] == 10
-    assert slices["crowd"] < 50
+    assert slices["crowd"] < 50  # Turns by task would give the crowd 500 slices.
 
 
 def test_compute_threads_are_shared_fairly_between_projects() -> None:
@@ -160,7 +161,7 @@ def test_compute_threads_are_shared_fairly_between_projects() -> None:
         await asyncio.sleep(0)
         release.set()
         await customer
-        assert len(done) < 20
+        assert len(done) < 20  # In order of arrival, the customer would be number 101.
         await asyncio.gather(*flood)
 
     asyncio.run(work())
@@ -193,8 +194,9 @@ def test_stalled_imports_do_not_block_other_tenants(images: ImageHarness) -> Non
     """One tenant's web server stalls many imports, but another tenant's import completes."""
 
     async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        stalls = b"dawdle" in await reader.readline()
-        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nima" + b"ge" * (not stalls))
+        stalls = b"stalled" in await reader.readline()
+        writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n")
+        writer.write(b"ima" if stalls else b"image")
 
     async def fetch(caller: str, path: str) -> str:
         formats = {"disk_format": "raw", "container_format": "bare"}
@@ -209,7 +211,7 @@ def test_stalled_imports_do_not_block_other_tenants(images: ImageHarness) -> Non
         server = await asyncio.start_server(respond, "127.0.0.1", 0)
         port = server.sockets[0].getsockname()[1]
         for _ in range(CONCURRENT_JOBS):
-            await fetch("member", "dawdle")
+            await fetch("member", "stalled")
         other_image_id = await fetch("member@other", "good")
         running = asyncio.create_task(images.runner.run_forever())
         async with asyncio.timeout(20):

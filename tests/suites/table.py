@@ -5,6 +5,7 @@ The Makefile runs this module without the virtual environment, to list the suite
 
 from __future__ import annotations
 
+import re
 from fnmatch import fnmatch
 from pathlib import Path
 from typing import NamedTuple
@@ -17,6 +18,8 @@ SERVICES = f"""{COMPUTE} balancerd/ secretd/ ec2d/ guestd/ databased/ sparkd/ me
     meterd/ queued/"""
 GUIDES = "docs/guides/ docs/examples/ docs/operations/"
 FIGURES = "docs/reference/conformance"
+# The `cost` fixture gives a test a long variant.
+HAS_LONG_TESTS = re.compile(r"(?<![\"@])@?pytest\.mark\.long|cost: CostLimit")
 
 
 class Suite(NamedTuple):
@@ -114,7 +117,7 @@ SUITES = {
     ),
     "performance": Suite(
         "One project cannot stall another, and the benchmarks run",
-        "security/test_largest_requests* system/test_queue_performance* unit/bench/*",
+        "security/* system/test_queue_performance* unit/bench/*",
         f"{SERVICES} bench/",
         exclusive=True,
     ),
@@ -138,7 +141,7 @@ def files_of(root: Path, name: str) -> list[str]:
     return [
         path
         for path in paths
-        if suite_of(path) == name and "mark.long" in (root / path).read_text()
+        if suite_of(path) == name and HAS_LONG_TESTS.search((root / path).read_text())
     ]
 
 

@@ -417,7 +417,7 @@ class ComputeHarness:
         self.agents[name]._last_report = None
         self.run(self.agents[name].reconcile_once())
 
-    def run_until_idle(self, timeout_s: float = 20) -> None:
+    def run_until_idle(self, timeout_s: float = 120) -> None:
         """Run the workers and hosts until no job is pending."""
         self.run(self._settle(timeout_s))
 

@@ -140,7 +140,7 @@ class ConsoleHarness:
         identity, *others = (entry.load() for entry in enabled_services({"operate"}))
 
         async def open_identity(_: ServiceContext) -> IdentityService:
-            self.authority = await identity.open(context)
+            self.authority: IdentityService = await identity.open(context)
             self.store = ConsoleObjectStore(self.env, self.authority, "region")
             self.queues = ConsoleQueues(self.env, self.store, "region")
             context.provide(QueueClient, self.queues)

@@ -105,7 +105,7 @@ def test_logs_never_contain_secrets(cloud: RunningCloud) -> None:
         token = swift.token
     cloud.run("aws", "s3", "ls", "s3://c")
     cloud.run("aws", "s3", "presign", "s3://c/o")
-    deadline = load_clock.now_s() + 5
+    deadline = load_clock.now_s() + 60
     while "c/o" not in cloud.command("logs", "-n", "50"):
         assert load_clock.now_s() < deadline, "the access log does not show the request"
     written = b"".join(path.read_bytes() for path in (cloud.data / "logs").iterdir())

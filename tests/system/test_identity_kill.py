@@ -12,11 +12,13 @@ import pytest
 import requests
 
 from tests.support import load_clock
+from tests.support.cost_limit import CostLimit
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
 from tests.support.two_node_lab import until
 
 KILLS = 3
 WRITES_PER_KILL = 10
+TIMEOUT_S = 60
 LOGIN_RECOVERY_S = 3.0
 REVOCATION_DELAY_S = 1.0  # The bound that docs/guides/identity.md guarantees.
 
@@ -141,7 +143,7 @@ def test_killing_the_identity_service_under_load(cloud: RunningCloud) -> None:
     assert all(required_keys <= set(project) for project in listed)
 
 
-def test_revocation_survives_a_kill(cloud: RunningCloud) -> None:
+def test_revocation_survives_a_kill(cloud: RunningCloud, cost: CostLimit) -> None:
     """The object store rejects the token after either apid or the proxy restarts."""
     response = login(cloud)
     token, project = response.headers["X-Subject-Token"], response.json()["token"]["project"]["id"]
@@ -153,13 +155,14 @@ def test_revocation_survives_a_kill(cloud: RunningCloud) -> None:
         pid = cloud.pid(victim)
         kill(pid)
         wait_for_exit(pid)
-        restarted = wait_for_restart(cloud, pid, victim)
-        status = store_status(url, headers)
-        # The proxy learns of apid's last acknowledged revocation within a second. A new proxy
-        # listens only after it has synced.
-        while status == 0 or (victim == "apid" and status != 401):
-            assert load_clock.now_s() - restarted < LOGIN_RECOVERY_S + REVOCATION_DELAY_S, victim
+        deadline = wait_for_restart(cloud, pid, victim) + TIMEOUT_S
+        with cost.within(LOGIN_RECOVERY_S + REVOCATION_DELAY_S):
             status = store_status(url, headers)
+            # The proxy learns of apid's last acknowledged revocation within a second. A new
+            # proxy listens only after it has synced.
+            while status == 0 or (victim == "apid" and status != 401):
+                assert load_clock.now_s() < deadline, victim
+                status = store_status(url, headers)
         assert status == 401, victim
         assert all(store_status(url, headers) == 401 for _ in range(10))
 
@@ -172,7 +175,9 @@ def test_database_is_intact_after_the_kills(cloud: RunningCloud) -> None:
     connection.close()
 
 
-def test_rotation_invalidates_tokens_only_when_their_key_is_deleted(cloud: RunningCloud) -> None:
+def test_rotation_invalidates_tokens_only_when_their_key_is_deleted(
+    cloud: RunningCloud, cost: CostLimit
+) -> None:
     """In running processes, a token survives two rotations and is rejected after four."""
     response = login(cloud)
     token, project = response.headers["X-Subject-Token"], response.json()["token"]["project"]["id"]
@@ -191,8 +196,9 @@ def test_rotation_invalidates_tokens_only_when_their_key_is_deleted(cloud: Runni
     assert login(cloud).status_code == 201
     for _ in range(2):
         cloud.command("token-key", "rotate")
-    rotated = load_clock.now_s()
-    while statuses() != [401, 401]:
-        assert load_clock.now_s() - rotated < 5
+    deadline = load_clock.now_s() + TIMEOUT_S
+    with cost.within(5):
+        while statuses() != [401, 401]:
+            assert load_clock.now_s() < deadline
     fresh = {"X-Auth-Token": login(cloud).headers["X-Subject-Token"]}
     assert requests.get(store, headers=fresh, timeout=10).status_code < 300

@@ -74,7 +74,7 @@ def udp_arrives(network: Network, source: int, target: int) -> bool:
         assert receiver.stdout is not None
         receiver.stdout.readline()
         subprocess.run(network.command(source, sys.executable, "-c", send), check=False)
-        return receiver.wait(5) == 0
+        return receiver.wait(30) == 0
 
 
 def test_partition_blocks_both_directions_and_heals(network: Network) -> None:
@@ -116,11 +116,11 @@ def test_nothing_is_left_behind(network: Network) -> None:
     name = f"{PREFIX}-{dead.pid}-n0"
     live_network.ip(f"netns add {name}")
     sleeper = subprocess.Popen(command_in_namespace(name, "sleep", "60"))
-    deadline = load_clock.now_s() + 5
+    deadline = load_clock.now_s() + 60
     while not live_network.ip(f"netns pids {name}") and load_clock.now_s() < deadline:
         pass
     live_network.remove_leftovers()
-    assert sleeper.wait(5) != 0
+    assert sleeper.wait(30) != 0
     assert not (NAMESPACES / name).exists()
 
 

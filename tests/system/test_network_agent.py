@@ -36,6 +36,7 @@ from networkd.contract import (
     Subnet,
 )
 from tests.support import load_clock
+from tests.support.cost_limit import CostLimit
 from tests.support.network_lab import Guest, Host, Lab, laboratory, run, until
 
 pytestmark = pytest.mark.slow
@@ -730,7 +731,7 @@ def test_removed_interface_is_recreated_immediately(harness: Harness) -> None:
     until(lambda: harness.comes_in(FLOATING, 22))
 
 
-def test_moved_router_is_reachable_immediately(harness: Harness) -> None:
+def test_moved_router_is_reachable(harness: Harness, cost: CostLimit) -> None:
     """After failover to another host, guests reach the router before table entries expire."""
     a1, a3 = harness.guests[A1], harness.guests[A3]
     assert a1.pings("10.0.0.1")
@@ -741,9 +742,8 @@ def test_moved_router_is_reachable_immediately(harness: Harness) -> None:
     state = harness.cloud.state("two")
     router_there = msgspec.structs.replace(harness.cloud.router, gateway=None, gateway_addresses=())
     harness.two.set_desired_state(msgspec.structs.replace(state, routers=(router_there,)))
-    started = load_clock.now_s()
-    until(lambda: a3.pings("10.0.0.1") and a1.pings("10.0.0.1"))
-    assert load_clock.now_s() - started < 4
+    with cost.within(4):
+        until(lambda: a3.pings("10.0.0.1") and a1.pings("10.0.0.1"))
     harness.cloud.version += 1
     harness.two.set_desired_state(harness.cloud.state("two"))
     harness.one.api.report = None

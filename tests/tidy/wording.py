@@ -64,7 +64,7 @@ class Report:
             if token.type == tokenize.COMMENT:
                 self.add_prose(path, token.start[0], token.string)
         for node in ast.walk(ast.parse(source)):
-            name = _bound_name(node)
+            name = bound_name(node)
             if name.strip("_").lower() in VAGUE_NAMES:
                 self.vague_names.append(f"{path}:{node.lineno}: {name} (name)")
             elif name.startswith("test_"):
@@ -73,7 +73,7 @@ class Report:
                 self.add_prose(path, node.lineno, node.value)
 
 
-def _bound_name(node: ast.AST) -> str:
+def bound_name(node: ast.AST) -> str:
     if isinstance(node, ast.Name):
         return node.id if isinstance(node.ctx, ast.Store) else ""
     if isinstance(node, ast.arg):

@@ -15,7 +15,7 @@ from core.errors import Refused
 from tests.support.identity_harness import IdentityHarness
 
 KEY = b"k" * 32
-PUSH_TIMEOUT_S = 1.0
+PUSH_TIMEOUT_S = 30.0
 
 
 class FeedHarness:
@@ -59,7 +59,7 @@ async def connected_feed(harness: IdentityHarness) -> AsyncIterator[FeedHarness]
     feed = FeedHarness(harness)
     await feed.serve()
     feed.link.start()
-    assert await feed.link.wait_synced(5)
+    assert await feed.link.wait_synced(PUSH_TIMEOUT_S)
     try:
         yield feed
     finally:

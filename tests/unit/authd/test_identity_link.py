@@ -16,6 +16,7 @@ from core.auth.keyring import Keyring
 from core.auth.revocation import CREDENTIAL, USER
 from core.errors import Refused, Unavailable
 from core.sql.connection import database_unavailable
+from tests.support.cost_limit import CostLimit
 from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness
 from tests.unit.authd.feed_harness import PUSH_TIMEOUT_S, FeedHarness, connected_feed
 
@@ -66,7 +67,7 @@ def test_no_token_is_accepted_before_the_first_contact(private_harness: Identity
 
 
 def test_tokens_and_cached_keys_work_while_identity_is_down(
-    private_harness: IdentityHarness,
+    private_harness: IdentityHarness, cost: CostLimit
 ) -> None:
     """Revocations from the outage are applied after reconnecting."""
     token, user_id = (
@@ -80,10 +81,12 @@ def test_tokens_and_cached_keys_work_while_identity_is_down(
             feed.die()
             private_harness.env.advance(400)  # The cached key is now due for a refresh.
             assert feed.link.verify(token).user_name == "demo"
-            cached = await asyncio.wait_for(feed.link.access_key(ROOT_ACCESS_KEY), 4)
+            with cost.within(4):
+                cached = await feed.link.access_key(ROOT_ACCESS_KEY)
             assert cached is not None
             # Only the first requests wait for the refresh.
-            assert await asyncio.wait_for(feed.link.access_key(ROOT_ACCESS_KEY), 0.5) == cached
+            with cost.within(0.5):
+                assert await feed.link.access_key(ROOT_ACCESS_KEY) == cached
             assert cached.secret == "root-secret"
             await feed.revoke(USER, user_id)
             await feed.serve()

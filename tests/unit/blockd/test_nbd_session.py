@@ -13,7 +13,7 @@ import pytest
 
 from blockd.contract import Limits
 from blockd.nbd import transmission, wire
-from blockd.nbd.export import Export
+from blockd.nbd.export import Export, Throttle
 from blockd.nbd.negotiation import ALLOCATION, CHANGED_SINCE
 from blockd.nbd.server import NbdServer
 from blockd.nbd.wire import Chunk, Command, Error, Flag, Option, Reply
@@ -398,17 +398,31 @@ def test_held_or_throttled_export_is_removed_immediately(tmp_path: Path, held: b
     on_harness(tmp_path, work)
 
 
-def test_qos_limits_throttle_requests(tmp_path: Path) -> None:
+def test_qos_limits_throttle_requests(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """All connections of an attachment share its limits."""
+
+    delays_s: list[float] = []
+
+    class FrozenThrottle(Throttle):
+        def delay_s(self, *, writing: bool, byte_count: int, now_s: float) -> float:
+            delays_s.append(super().delay_s(writing=writing, byte_count=byte_count, now_s=1.0))
+            return 3600 if delays_s[-1] > 0 else 0
+
+    monkeypatch.setattr("blockd.nbd.export.Throttle", FrozenThrottle)
 
     async def work(harness: Harness) -> None:
         harness.export.set_limits(Limits(write_iops=50))
-        loop = asyncio.get_running_loop()
         clients = [await harness.client(), await harness.client()]
-        started = loop.time()
-        for number in range(60):
+        for number in range(50):
             await clients[number % 2].write(0, b"x")
-        assert loop.time() - started > 0.15  # A burst of 50, then 10 more at 50 per second.
+        throttled = asyncio.create_task(clients[0].write(0, b"y"))
+        while len(delays_s) == 50:
+            await asyncio.sleep(0)
+        assert delays_s == pytest.approx([0] * 50 + [1 / 50])
+        for _ in range(10):
+            await clients[1].read(0, 1)
+        assert not throttled.done()
+        throttled.cancel()
         for client in clients:
             client.close()
 

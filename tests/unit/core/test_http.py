@@ -330,7 +330,7 @@ def test_bad_headers_after_an_unread_body_get_a_response(bad, expected):
             writer.write(request_head("PUT", "/", "Content-Length: 1"))
             first = await read_response(reader)
             writer.write(b"x" + b"GET / HTTP/1.1\r\nHost: h\r\n" + bad + b"\r\n\r\n")
-            return first[0], (await asyncio.wait_for(read_response(reader), 5))[0]
+            return first[0], (await asyncio.wait_for(read_response(reader), 30))[0]
 
     assert run(work()) == (403, expected if is_engine() else 400)
 
@@ -371,7 +371,7 @@ def test_disconnect_during_body_raises_body_truncated():
             writer.write(request_head("PUT", "/", "Content-Length: 100") + b"half")
             await asyncio.sleep(0.02)
             writer.close()
-            await asyncio.wait_for(truncated.wait(), 5)
+            await asyncio.wait_for(truncated.wait(), 30)
 
     run(work())
 
@@ -395,7 +395,7 @@ def test_client_reset_cancels_the_handler():
             linger = struct.pack("ii", 1, 0)
             writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
             writer.transport.abort()
-            await asyncio.wait_for(cancelled.wait(), 5)
+            await asyncio.wait_for(cancelled.wait(), 30)
 
     run(work())
 

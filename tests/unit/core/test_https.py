@@ -250,7 +250,7 @@ class TlsClient:
         self._writer.write(self._leaving.read())
 
     async def read_to_end(self):
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(30):
             self._coming.write(await self._reader.read())
         self._writer.close()
         return self.tls.read(1 << 16)

@@ -39,18 +39,18 @@ requests = st.lists(
 
 
 @given(requests)
-def test_requests_are_counted_in_their_buckets(made) -> None:
+def test_requests_are_counted_in_their_buckets(requests) -> None:
     """Buckets are cumulative, the last one equals the count, and the sum is the total time."""
     metrics = Metrics()
-    for api, method, status, seconds in made:
+    for api, method, status, seconds in requests:
         metrics.request(api, method, status, seconds)
     family = scrape_families(metrics).get("ringstack_request_seconds")
     samples = family.samples if family else []
-    for api, method, status, _ in made:
+    for api, method, status, _ in requests:
         labels = {"api": api, "method": method, "status": f"{status // 100}xx"}
         times = [
             seconds
-            for a, m, s, seconds in made
+            for a, m, s, seconds in requests
             if {"api": a, "method": m, "status": f"{s // 100}xx"} == labels
         ]
         matching = [s for s in samples if labels.items() <= s.labels.items()]

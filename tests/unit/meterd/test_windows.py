@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import datetime as dt
-import time
 
 import pytest
 
 from meterd.alarms.time_constraints import any_open, schedule
+from tests.support.cost_limit import CostLimit
 
 
 def is_open(now: str, start: str, duration: int = 3600, timezone: str = "") -> bool:
@@ -66,9 +66,8 @@ def test_window_can_start_on_the_last_day_of_a_month() -> None:
     assert not is_open("2026-03-28T11:10:00", "0 11 L * *")
 
 
-def test_expression_that_never_matches_is_cheap() -> None:
+def test_expression_that_never_matches_is_cheap(cost: CostLimit) -> None:
     """The first day of a month is never its fifth Monday."""
-    started = time.process_time()
-    for _ in range(200):
-        assert not is_open("2026-12-21T11:10:00", "* * */31 * 1#5", 365 * 86_400)
-    assert time.process_time() - started < 1
+    with cost.at_most(calls=500_000, cpu_s=1):
+        for _ in range(200):
+            assert not is_open("2026-12-21T11:10:00", "* * */31 * 1#5", 365 * 86_400)

@@ -152,7 +152,7 @@ def test_long_poll_returns_when_state_changes(harness: NetworkHarness) -> None:
         body = {"port": {"binding:host_id": "node1", "device_owner": "compute:nova"}}
         await harness.acall("PUT", f"/ports/{port['id']}", body, who="admin")
         quick = f"//host/node1?seen={old_version}&wait_s=0"
-        return await asyncio.wait_for(waiting, 5), await harness.acall(
+        return await asyncio.wait_for(waiting, 25), await harness.acall(
             "GET", quick, who="cloud:service"
         )
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import ipaddress
 import itertools
 import random
-import time
 from collections.abc import Callable
 
 import pytest
@@ -19,6 +18,7 @@ from networkd.db.ports import PortRequest
 from networkd.ipam.addresses import AddressSpace, FixedIp
 from networkd.ipam.allocation import free_in
 from networkd.port_api import Binding
+from tests.support.cost_limit import CostLimit
 from tests.support.databases import recorded_statements
 from tests.support.network_harness import PROJECTS, Item, NetworkHarness
 from tests.support.network_ports import PortAction, in_transaction
@@ -53,13 +53,15 @@ def insert_ports(harness: NetworkHarness, subnet: Item, hosts: int, count: int) 
     harness.run(insert())
 
 
-def test_a_port_of_a_large_network_changes_quickly(harness: NetworkHarness) -> None:
+def test_port_changes_cost_little_more_in_a_large_network(
+    harness: NetworkHarness, cost: CostLimit
+) -> None:
     """Port changes cost about as much with 100 hosts and 10,000 ports as with three."""
     project_id = PROJECTS["demo"]
     harness.admin("PUT", f"/quotas/{project_id}", {"quota": {"port": -1}})
 
     def life(network: Item) -> dict[str, tuple[float, int]]:
-        """Return the CPU seconds and statement count of each kind of port change."""
+        """Return the cost and statement count of each kind of port change."""
         port_id = ""
 
         def create(host: str) -> None:
@@ -83,10 +85,10 @@ def test_a_port_of_a_large_network_changes_quickly(harness: NetworkHarness) -> N
         }
         costs = {}
         for name, change in changes.items():
-            start_s = time.process_time()
-            with recorded_statements() as statements:
+            amounts: list[float] = []
+            with recorded_statements() as statements, cost.measured(amounts.append):
                 change()
-            costs[name] = time.process_time() - start_s, len(statements)
+            costs[name] = amounts[0], len(statements)
         return costs
 
     small, subnet = harness.network("10.9.0.0/16")
@@ -95,8 +97,8 @@ def test_a_port_of_a_large_network_changes_quickly(harness: NetworkHarness) -> N
     before = life(small)
     large, subnet = harness.network("10.9.0.0/16")
     insert_ports(harness, subnet, HOSTS, PORTS)
-    for name, (seconds, count) in life(large).items():
-        assert seconds < 5 * before[name][0], (name, seconds, before)
+    for name, (amount, count) in life(large).items():
+        assert amount < 5 * before[name][0], (name, amount, before)
         assert count <= before[name][1] + SEARCH_STATEMENTS, (name, count, before)
 
 

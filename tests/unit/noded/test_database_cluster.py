@@ -87,20 +87,20 @@ def test_one_fault_degrades_the_cluster(change: dict, problem: str) -> None:
 
 def test_only_an_unestablished_founder_may_create_a_database() -> None:
     for is_founder, is_established in itertools.product([False, True], repeat=2):
-        site = configuration.Site(
+        local_member = configuration.Site(
             MEMBERS[0], "10.0.0.1", "/d", Seat("x", is_founder, is_established)
         )
-        settings = configuration.patroni_settings(site, "/bin", [])
+        settings = configuration.patroni_settings(local_member, "/bin", [])
         assert ("bootstrap" in settings) == (is_founder and not is_established)
         assert all(line.endswith(" cert map=nodes") for line in settings["postgresql"]["pg_hba"])
-        arguments = configuration.etcd_arguments(site, MEMBERS)
+        arguments = configuration.etcd_arguments(local_member, MEMBERS)
         assert ("--initial-cluster-state=new" in arguments) == is_founder
         assert "--listen-client-urls=https://127.0.0.1:7221" in arguments
 
 
 def test_wal_for_an_absent_standby_does_not_depend_on_its_slot() -> None:
-    site = configuration.Site(MEMBERS[0], "10.0.0.1", "/d", SEAT)
-    shared = configuration.patroni_settings(site, "/bin", [])["bootstrap"]["dcs"]
+    local_member = configuration.Site(MEMBERS[0], "10.0.0.1", "/d", SEAT)
+    shared = configuration.patroni_settings(local_member, "/bin", [])["bootstrap"]["dcs"]
     parameters = shared["postgresql"]["parameters"]
     assert parameters["wal_keep_size"] == parameters["max_slot_wal_keep_size"]
 

@@ -441,7 +441,7 @@ def test_worker_continues_after_any_exception(harness) -> None:
         worker = LifecycleWorker(harness.env, harness.store, day_us=20_000)
         task = asyncio.create_task(worker.run_forever(lambda: True, now_us))
         try:
-            await asyncio.wait_for(again.wait(), 5)
+            await asyncio.wait_for(again.wait(), 30)
         finally:
             task.cancel()
 

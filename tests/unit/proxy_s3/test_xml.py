@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 from lxml import etree
 
 from proxy.s3 import xml
 from proxy.s3.errors import S3Error
+from tests.support.cost_limit import CostLimit
 
 BILLION_LAUGHS = b"""<?xml version="1.0"?>
 <!DOCTYPE lolz [<!ENTITY lol "lol"><!ENTITY lol2 "&lol;&lol;&lol;&lol;&lol;&lol;&lol;&lol;">
@@ -96,14 +95,13 @@ def test_characters_xml_cannot_carry_become_references():
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
-def test_element_count_is_limited(encoding):
+def test_element_count_is_limited(encoding, cost: CostLimit):
     """Parsing two megabytes of elements would block all other requests for seconds."""
     body = ("<a>" + "<b/>" * 300_000 + "</a>").encode(encoding)
-    started_s = time.process_time()
-    with pytest.raises(S3Error) as caught:
-        xml.parse(body, "a")
-    assert caught.value.code == "MalformedXML"
-    assert time.process_time() - started_s < 0.5
+    with cost.at_most(calls=50_000, cpu_s=0.5):
+        with pytest.raises(S3Error) as caught:
+            xml.parse(body, "a")
+        assert caught.value.code == "MalformedXML"
     assert (
         len(xml.parse(("<a>" + "<b/>" * 19_000 + "</a>").encode(encoding), "a").children) == 19_000
     )

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
-import time
 from collections.abc import Awaitable
 from typing import Any
 
@@ -17,6 +16,7 @@ from store import object_lock, versions
 from store.names import PART_CHECK_S
 from store.propose import QuorumValue
 from store.record import VERSIONS, Draft, ListQuery, ObjectName, ObjectRecord, StoredObject
+from tests.support.cost_limit import CostLimit
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
 from tests.unit.proxy_store.store_operations import expire
 
@@ -260,13 +260,12 @@ def test_locked_version_is_never_treated_as_expired(
     on_cloud(scenario)
 
 
-def test_removing_one_of_50000_versions_is_fast() -> None:
+def test_removing_one_of_50000_versions_has_bounded_cost(cost: CostLimit) -> None:
     """Removal blocks the proxy for about 0.5 s of CPU, or 30 s if copying were quadratic."""
     version = ObjectRecord(1, 1, "e" * 32, "", {}, (), 0)
     record = versions.combine([version] * 50_000)
-    started_s = time.process_time()
-    remaining = versions.combine(versions.history(record)[1:])
-    assert time.process_time() - started_s < 5
+    with cost.at_most(calls=1_000_000, cpu_s=5):
+        remaining = versions.combine(versions.history(record)[1:])
     assert remaining.versions is not None
     assert remaining.versions.older_count == 49_998
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from typing import Any
 
 import pytest
@@ -13,6 +12,7 @@ from stackd.template.definition import ResolvedTemplate, StackDefinition
 from stackd.template.environment import Environment
 from stackd.template.languages import parse_template
 from stackd.template.parameters import check_declarations, convert_value
+from tests.support.cost_limit import CostLimit
 
 HOT = {"heat_template_version": "2018-08-31"}
 
@@ -128,13 +128,12 @@ BACKTRACKING_PATTERNS = (
 
 
 @pytest.mark.parametrize("pattern", [*BACKTRACKING_PATTERNS, "(" * 240 + "(?=a)" + ")" * 240])
-def test_pattern_matching_is_fast(pattern: str) -> None:
+def test_pattern_matching_has_bounded_cost(pattern: str, cost: CostLimit) -> None:
     """These patterns backtrack catastrophically in other engines."""
-    started_s = time.process_time()
-    schema = {"type": "string", "constraints": [{"allowed_pattern": pattern}]}
-    with pytest.raises(TemplateFault):
-        convert_value(schema, "a" * 50_000 + "c", "p")
-    assert time.process_time() - started_s < 2
+    with cost.at_most(calls=100_000, cpu_s=2):
+        schema = {"type": "string", "constraints": [{"allowed_pattern": pattern}]}
+        with pytest.raises(TemplateFault):
+            convert_value(schema, "a" * 50_000 + "c", "p")
 
 
 @pytest.mark.parametrize("given", ["inf", "-inf", "nan", "1e999"])

@@ -1,4 +1,4 @@
-"""Stacks run only for owners that can log in and modify their project."""
+"""The roles and the principal that the identity service gives the owner of a stack."""
 
 from __future__ import annotations
 
@@ -23,7 +23,15 @@ def harness(tmp_path: Path) -> Iterator[IdentityHarness]:
     harness.close()
 
 
-def test_stacks_stop_for_an_owner_that_cannot_log_in(harness: IdentityHarness) -> None:
+def has_roles(harness: IdentityHarness, project_id: str, user_id: str) -> bool:
+    async def query() -> bool:
+        async with harness.database.read() as db:
+            return bool(await roles_of(db, project_id, user_id))
+
+    return harness.run(query())
+
+
+def test_owner_that_cannot_log_in_has_no_roles(harness: IdentityHarness) -> None:
     """This covers a disabled user, project or domain, and a revoked role."""
     domain_ids = {
         domain_name: harness.create("domain", name=domain_name)["id"]
@@ -35,33 +43,25 @@ def test_stacks_stop_for_an_owner_that_cannot_log_in(harness: IdentityHarness) -
     grant = f"/v3/projects/{project}/users/{user}/roles/{member}"
     assert harness.admin("PUT", grant).status == 204
 
-    def holds() -> bool:
-        async def query_roles() -> bool:
-            async with harness.database.read() as db:
-                return bool(await roles_of(db, project, user))
-
-        has_roles: bool = harness.run(query_roles())
-        return has_roles
-
     def enable(kind: str, name: str, *, enabled: bool) -> None:
         body: dict[str, Any] = {kind: {"enabled": enabled}}
         assert harness.admin("PATCH", f"/v3/{kind}s/{name}", body).status == 200
 
-    assert holds()
+    assert has_roles(harness, project, user)
     for kind, name in (
         ("user", user),
         ("project", project),
         *(("domain", domain_id) for domain_id in domain_ids.values()),
     ):
         enable(kind, name, enabled=False)
-        assert not holds(), kind
+        assert not has_roles(harness, project, user), kind
         enable(kind, name, enabled=True)
-        assert holds()
+        assert has_roles(harness, project, user)
     assert harness.admin("DELETE", grant).status == 204
-    assert not holds()
+    assert not has_roles(harness, project, user)
 
 
-def test_stacks_continue_only_for_project_members(tmp_path: Path) -> None:
+def test_only_members_and_administrators_have_owner_roles(tmp_path: Path) -> None:
     """Readers, disabled users and disabled or deleted projects do not qualify."""
     harness = IdentityHarness(tmp_path)
     project, user = (
@@ -74,32 +74,27 @@ def test_stacks_continue_only_for_project_members(tmp_path: Path) -> None:
         role = next(role_row["id"] for role_row in roles if role_row["name"] == name)
         harness.admin("PUT", f"/v3/projects/{project}/users/{user}/roles/{role}")
 
-    def is_one() -> bool:
-        async def read() -> bool:
-            async with harness.database.read() as db:
-                return bool(await roles_of(db, project, user))
-
-        return bool(harness.run(read()))
-
-    assert not is_one()
+    assert not has_roles(harness, project, user)
     grant("reader")
-    assert not is_one()
+    assert not has_roles(harness, project, user)
     grant("member")
-    assert is_one()
+    assert has_roles(harness, project, user)
     for kind, name in (("user", user), ("project", project)):
         for enabled in (False, True):
             changed = {kind: {"enabled": enabled}}
             assert harness.admin("PATCH", f"/v3/{kind}s/{name}", changed).status == 200
-            assert is_one() == enabled
+            assert has_roles(harness, project, user) == enabled
     harness.admin("PATCH", f"/v3/projects/{project}", {"project": {"enabled": False}})
     harness.admin("DELETE", f"/v3/projects/{project}")
-    assert not is_one()
+    assert not has_roles(harness, project, user)
     user = harness.admin("GET", "/v3/users?name=admin").body["users"][0]["id"]
-    assert is_one()  # An administrator may still clean up the remaining stacks.
+    assert has_roles(
+        harness, project, user
+    )  # An administrator may still clean up the remaining stacks.
     harness.close()
 
 
-def test_stack_accesses_the_object_store_under_its_owners_name(harness: IdentityHarness) -> None:
+def test_token_issued_for_an_owner_has_the_owners_arn(harness: IdentityHarness) -> None:
     """Otherwise a policy that denies a user by name would not apply to that user's stacks."""
     domain = harness.create("domain", name="lab")["id"]
     project = harness.create("project", name="p", domain_id=domain)["id"]
