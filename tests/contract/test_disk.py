@@ -208,7 +208,7 @@ def test_removed_files_are_gone(on_disk) -> None:
     on_disk(with_log_directory(work))
 
 
-def test_small_files_are_replaced_atomically(on_disk) -> None:
+def test_small_files_are_replaced_without_leftovers(on_disk) -> None:
     """A missing file reads as None, and a replacement leaves no temporary file."""
 
     async def work(disk: Disk) -> None:

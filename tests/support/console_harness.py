@@ -106,7 +106,8 @@ class ConsoleHarness:
         self.ring = OperateHarness(directory / "ring") if ring else None
         self.loop = asyncio.new_event_loop()
         self.env = FakeClockEnv()
-        self.database = open_database(directory)
+        schemas = (entry.load().schema for entry in enabled_services({"operate"}))
+        self.database = open_database(directory, schemas=tuple(filter(None, schemas)))
         self.calls: list[str] = []  # API calls made by the latest page.
         self.sent_bytes = 0  # Size of the latest page as sent.
         self.volumes = MemoryVolumes(self.env.wall_us)

@@ -29,7 +29,7 @@ def get_user_id(harness: IdentityHarness, token: str) -> str:
 
 
 def test_revocation_is_pushed_to_followers(private_harness: IdentityHarness) -> None:
-    """It arrives within a second of its commit, and earlier ones are loaded at startup."""
+    """It arrives after its commit, and earlier ones are loaded at startup."""
     token, user_id = (
         private_harness.token("demo"),
         get_user_id(private_harness, private_harness.token("demo")),

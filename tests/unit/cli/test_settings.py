@@ -314,7 +314,7 @@ def test_concurrent_edit_is_not_overwritten(cloud: Installation) -> None:
         file.save()
 
 
-def test_nat_survives_the_next_start(cloud: Installation) -> None:
+def test_start_options_keep_the_nat_setting(cloud: Installation) -> None:
     for enabled in (True, False):
         set_nat(cloud, enabled=enabled)
         assert cloud.config().network.nat is enabled

@@ -60,7 +60,7 @@ def test_name_with_invalid_xml_characters_is_rejected(name: str) -> None:
         domain_xml(Domain(SERVER, name, 64, 1), HOST_SETTINGS)
 
 
-def test_disk_format_is_always_raw() -> None:
+def test_disk_element_declares_the_raw_format() -> None:
     """CVE-2026-24708: a guest that writes another format's header must not change the format."""
     element = disk_element(Disk("v", "a", "vdb", "x", "/s"))
     driver = element.find("driver")

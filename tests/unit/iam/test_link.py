@@ -23,18 +23,18 @@ def line(harness: IamHarness) -> Iterator[FeedHarness]:
     harness.run(stack.aclose())
 
 
-def wait_for_key(line: FeedHarness, key: Key, holds: Callable[[Any], bool]) -> None:
-    """Look up a key as a request would, until `holds` accepts the result."""
+def wait_for_key(line: FeedHarness, key: Key, condition: Callable[[Any], bool]) -> None:
+    """Look up a key as a request would, until `condition` accepts the result."""
 
     async def poll() -> None:
         async with asyncio.timeout(PUSH_TIMEOUT_S):
-            while not holds(await line.link.access_key(key.access, key.token or "")):
+            while not condition(await line.link.access_key(key.access, key.token or "")):
                 await asyncio.sleep(0.005)
 
     line.harness.run(poll())
 
 
-def test_policy_change_applies_immediately(harness: IamHarness, line: FeedHarness) -> None:
+def test_policy_change_reaches_a_cached_key(harness: IamHarness, line: FeedHarness) -> None:
     """It applies to the user's key and to sessions derived from it, and ends none of them."""
     ann = harness.user("ann", Action="s3:GetObject")
     session = key_of(harness.aws("GetSessionToken", ann))

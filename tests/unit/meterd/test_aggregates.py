@@ -100,7 +100,7 @@ def test_window_starts_on_a_step_and_excludes_its_end() -> None:
     assert buckets.values.tolist() == [2.0, 2.0]
 
 
-def test_too_many_values_are_rejected_before_allocation() -> None:
+def test_too_many_values_are_rejected() -> None:
     points, count = MemoryPoints(), VALUES_MAX + 1
     timestamps = list(range(0, count * SECOND, SECOND))
     asyncio.run(points.write({"m": Incoming(timestamps, [1.0] * count, 1 << 40)}))

@@ -167,7 +167,7 @@ def test_invalid_or_unsupported_queries_are_rejected(
     assert reply.body == [] or "faultstring" in reply.body["error_message"]
 
 
-def test_page_lists_every_operation_and_all_are_read_only(
+def test_page_lists_every_operation_and_posting_samples_is_unsupported(
     private_harness: TelemetryHarness,
 ) -> None:
     listed = re.findall(r"^\| `([A-Z]+ /[^`]*)` \|", PAGE.read_text(), re.MULTILINE)

@@ -109,7 +109,7 @@ def test_reader_role_is_read_only(harness: NetworkHarness) -> None:
     assert harness.call("DELETE", f"/networks/{network['id']}", who="demo:reader").status == 403
 
 
-def test_bulk_create_is_atomic(harness: NetworkHarness) -> None:
+def test_bulk_create_with_an_invalid_network_creates_none(harness: NetworkHarness) -> None:
     """One invalid network fails the whole request."""
     reply = harness.call("POST", "/networks", {"networks": [{"name": "a"}, {"name": "b"}]})
     assert [network["name"] for network in reply.body["networks"]] == ["a", "b"]

@@ -36,7 +36,7 @@ def stale_flows(flows: list[Flow], translations: Router, *released_addresses: st
     return [connection for connection in flows if not allow(connection)]
 
 
-def test_connections_with_unchanged_translation_survive() -> None:
+def test_flows_with_unchanged_translation_are_not_stale() -> None:
     """The cases are inbound, outbound, shared SNAT and hairpin connections."""
     assert stale_flows([INBOUND, OUTBOUND, SNAT, HAIRPIN], router()) == []
 

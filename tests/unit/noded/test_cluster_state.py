@@ -136,7 +136,7 @@ def test_interrupted_activation_keeps_later_changes_to_the_files(
 
 
 @pytest.mark.long
-def test_token_from_any_node_admits_one_node_through_any_controller(cluster: Cluster) -> None:
+def test_join_token_works_once_and_only_through_a_controller(cluster: Cluster) -> None:
     token = primary.create_token(cluster.gamma, NOW_US)
     request = build_join_request(cluster.gamma, "delta", token)
     with pytest.raises(Refused, match="use one of alpha, beta"):

@@ -102,7 +102,7 @@ def test_uploads_far_below_the_quota_read_nothing() -> None:
     on_account({BYTES: 10**9}, scenario)
 
 
-def test_scans_cost_a_constant_per_upload_at_any_rate() -> None:
+def test_scans_cost_a_constant_per_hourly_upload() -> None:
     async def scenario(proxy: Proxy) -> None:
         assert await proxy.put(FIRST, "first", 1)
         proxy.store.reads.clear()

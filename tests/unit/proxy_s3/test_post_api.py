@@ -277,7 +277,7 @@ def test_form_digest_fields_are_verified(harness, bucket):
         assert response.status == want
 
 
-def test_a_form_cut_at_any_byte_stores_nothing(harness, bucket):
+def test_a_truncated_form_stores_nothing(harness, bucket):
     """The cuts fall inside the fields, the file and the boundary."""
     full_body = encode_form(signed_fields(conditions_of(bucket), FIELDS))
     for cut in range(0, len(full_body) - 2, 13):
