@@ -141,14 +141,15 @@ class ConsoleHarness:
         identity, *others = (entry.load() for entry in enabled_services({"operate"}))
 
         async def open_identity(_: ServiceContext) -> IdentityService:
-            self.authority: IdentityService = await identity.open(context)
+            authority: IdentityService = await identity.open(context)
+            self.authority = authority
             self.store = ConsoleObjectStore(self.env, self.authority, "region")
             self.queues = ConsoleQueues(self.env, self.store, "region")
             context.provide(QueueClient, self.queues)
             if objects:
                 self.objects = self.store
                 context.provide(Store, self.store.model)
-            return self.authority
+            return authority
 
         self.apps = await compose(
             context, [dataclasses.replace(identity, open=open_identity), *others]
