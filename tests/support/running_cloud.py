@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import random
@@ -9,6 +10,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -21,6 +23,7 @@ from tests.support import load_clock, preloaded
 BIN = Path(sys.executable).parent
 KILL_EVERY_S = 1.0
 RESTART_TIMEOUT_S = 60.0
+SUBNET_LOCK = Path(tempfile.gettempdir(), f"ringstack-tests-subnet-{os.geteuid()}.lock")
 
 
 class RunningCloud:
@@ -53,7 +56,11 @@ class RunningCloud:
         options = ["--detach", "--object-port", "0", "--api-port", "0", *arguments]
         if not guests:
             options += ["--without", "compute"]
-        output = self.command("up", *options)
+        with SUBNET_LOCK.open("w") as lock:
+            if guests and not self.inside and not self.env:
+                # Two new clouds that start together would choose the same unused public subnet.
+                fcntl.flock(lock, fcntl.LOCK_EX)
+            output = self.command("up", *options)
         self.env = json.loads(self.command("env", "--format", "json"))
         return output
 
