@@ -61,7 +61,7 @@ def routes_of(service: Service) -> list[Route]:
 async def open_service(context: ServiceContext) -> Service:
     """Create the orchestration service."""
     config, identity = context.config, context.require(IdentityAPI)
-    has_peers = config.database and config.cluster_listen is not None
+    has_peers = config.cluster_listen is not None
     containers = Containers(
         Client(local_url(config, config.object_port)),
         identity.issue_token,

@@ -46,8 +46,8 @@ class HttpClient(Protocol):
 class Containers:
     """Client for a stack's containers.
 
-    `url` is the object store's public URL. If other nodes serve the same stacks, `node_hosts`
-    returns the hosts of all nodes, because a template's URL may name any of them.
+    `url` is the object store's public URL. In a cluster, `node_hosts` returns the hosts of all
+    nodes, because a template's URL may name any of them.
     """
 
     def __init__(
