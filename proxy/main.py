@@ -54,7 +54,7 @@ from proxy.s3.short_path import ShortPath
 from proxy.swift.app import SwiftApi
 from store.cached_read import CachedReads
 from store.cluster_store import ClusterStore
-from store.connect import connect, follow_ring
+from store.connect import connect
 from store.contract import Store
 from store.record_cache import RecordCache
 from store.shards import ShardLimits
@@ -147,7 +147,6 @@ async def serve(data: Path, number: int) -> None:
         tasks.append(asyncio.create_task(changes.recover_forever(config.node)))
     if number == 0 and queues is not None:
         tasks.append(asyncio.create_task(start_daemon_when_needed(store, queues)))
-    tasks.append(asyncio.create_task(follow_ring(installation, cluster)))
     daemon.report_ready({"http": port, "metrics": metrics_port})
     await daemon.wait_for_signal(asyncio.Event())
     for task in tasks:

@@ -143,6 +143,7 @@ class Cluster:
         # When each (device ID, doubt clock) pair was first seen. See `store.repair.resync`.
         self.doubts: dict[tuple[int, int], float] = {}
         self.on_epoch: Callable[[Epoch], None] | None = None
+        self.ring_follower: asyncio.Task[None] | None = None  # See `store.connect`.
         self._key = key
         self._address_of = address_of
         self._trust = trust
@@ -255,6 +256,8 @@ class Cluster:
         """Close all links and files."""
         self.files.close()
         self.shared_buffers.close()
+        if self.ring_follower is not None:
+            self.ring_follower.cancel()
         for task in self._exchanging.values():
             task.cancel()
         for pair in self._links.values():

@@ -6,6 +6,7 @@ Local devices are reached over Unix sockets, and remote devices over the network
 from __future__ import annotations
 
 import asyncio
+import logging
 
 from core.env import Env
 from core.errors import Corrupt
@@ -17,11 +18,13 @@ from ring.local import objectd_name
 from ring.store import RingStore
 from store.cluster import Cluster
 
+log = logging.getLogger("ringstack.cluster")
+
 RING_POLL_S = 1.0
 
 
 def connect(installation: Installation, env: Env, *, background: bool = False) -> Cluster:
-    """Start connecting to every device of this machine's newest ring.
+    """Start connecting to every device of this machine's newest ring, and follow later rings.
 
     Set `background` for work that yields to client requests.
 
@@ -56,20 +59,24 @@ def connect(installation: Installation, env: Env, *, background: bool = False) -
         is_format_active=is_format_active,
     )
     cluster.start()
+    cluster.ring_follower = asyncio.create_task(_follow_ring(installation, cluster))
     return cluster
 
 
-async def follow_ring(installation: Installation, cluster: Cluster) -> None:
+async def _follow_ring(installation: Installation, cluster: Cluster) -> None:
     """Install each newer ring that this machine stores, until cancelled.
 
-    Otherwise a client learns of a ring only from responses, so the health check of an idle process
-    would judge the devices of an old ring.
+    Otherwise a client learns of a ring only from responses. An idle process would keep an old ring,
+    and would never recover if all devices of that ring failed.
     """
     rings = RingStore(installation.ring)
     newest = cluster.epoch.number
     while True:
         await asyncio.sleep(RING_POLL_S)
-        if (stored := max(rings.numbers(), default=0)) > max(newest, cluster.epoch.number):
-            newest = stored
-            if (epoch := await cluster.env.offload(rings.current)) is not None:
-                cluster.install(epoch)
+        try:
+            if (stored := max(rings.numbers(), default=0)) > max(newest, cluster.epoch.number):
+                if (epoch := await cluster.env.offload(rings.current)) is not None:
+                    cluster.install(epoch)
+                newest = stored
+        except (OSError, Corrupt) as error:
+            log.warning("cannot read the rings in %s: %s", installation.ring, error)
