@@ -25,7 +25,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # After `sudo make`, return the virtual environment to the clone's owner, who then needs no sudo.
 HAND_OVER = [ -O . ] || [ "$$(id -u)" != 0 ] || chown -hR --reference=. $(VENV)
 
-.PHONY: help setup dev guests install uninstall packages up test long stale results fmt lint types imports tidy quick sim databases api system bench pictures gallery docs clean
+.PHONY: help setup dev guests install uninstall packages up test smoke long stale results fmt lint types imports tidy quick sim databases api system bench pictures gallery docs clean
 
 help: ## List the targets
 	@awk -F':.*## ' '/^[a-z]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -65,6 +65,9 @@ up: setup ## Start a cloud and run the demo; accepts DATA=DIR OBJECT_PORT=N API_
 test: dev ## Run the format, lint, type and import checks, then the tests
 	@$(MAKE) --no-print-directory lint types imports
 	@$(BIN)/python -m pytest -n 2 --no-loadscope-reorder -q --durations=25
+
+smoke: dev ## Take a cloud with every service through upgrade, failover and restore (requires root)
+	@$(BIN)/python -m pytest -q -m long -o faulthandler_timeout=0 tests/lifecycle/test_package.py
 
 fmt: $(DEV_STAMP) ## Format the code
 	@$(BIN)/ruff format . && $(BIN)/ruff check --fix .

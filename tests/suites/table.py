@@ -29,7 +29,7 @@ class Suite(NamedTuple):
         summary: The promise that the suite checks.
         patterns: Whitespace-separated shell patterns of files below `tests/`.
         inputs: Prefixes of the paths that the suite checks, in addition to `COMMON`.
-        exclusive: Whether the tests measure speed, so that no other file may run beside them.
+        exclusive: Whether the tests measure speed or use both cores, so that they run alone.
     """
 
     summary: str
@@ -43,6 +43,7 @@ SUITES = {
         "Data survives HTTPS, an upgrade, growth, a failover and a restore",
         "lifecycle/*",
         f"{SERVICES} dashboard/ deploy/ sim/",
+        exclusive=True,
     ),
     "openstack-api": Suite(
         "The core OpenStack APIs pass Tempest",

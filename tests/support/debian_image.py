@@ -53,6 +53,11 @@ def image() -> Path:
 
 def copy_root(packages: tuple[str, ...], target: Path) -> None:
     """Create a Debian root with apt and `packages` at `target`, from a cached copy if possible."""
+    tool_install.run("cp", "--archive", cached_root(packages), target)
+
+
+def cached_root(packages: tuple[str, ...]) -> Path:
+    """Return a cached Debian root with apt and `packages`, which the caller must not change."""
     release = platform.freedesktop_os_release()["VERSION_CODENAME"]
     digest = hashlib.sha256(repr(packages).encode()).hexdigest()[:12]
     cached = CACHE / f"{release}-{digest}"
@@ -61,7 +66,7 @@ def copy_root(packages: tuple[str, ...], target: Path) -> None:
         with tempfile.TemporaryDirectory(dir=CACHE) as scratch:
             _bootstrap(release, Path(scratch) / "root", packages)
             (Path(scratch) / "root").rename(cached)
-    tool_install.run("cp", "--archive", cached, target)
+    return cached
 
 
 def _install_tools() -> None:

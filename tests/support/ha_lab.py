@@ -279,7 +279,7 @@ class HaLab(LiveCluster):
             stack.enter_context(ha_cleanup.guard(self.root))
             self.network.start()
             stack.callback(self._end)
-            _enter_hub(self.network, stack)
+            enter_hub(self.network, stack)
             if self.initial_node_count:
                 self._create_cloud()
             self._exit = stack.pop_all()
@@ -369,7 +369,7 @@ class HaLab(LiveCluster):
         return f"{self._client_commands}:{BIN}:{os.environ['PATH']}"
 
 
-def _enter_hub(network: Network, stack: contextlib.ExitStack) -> None:
+def enter_hub(network: Network, stack: contextlib.ExitStack) -> None:
     """Move this thread into the clients' namespace until `stack` closes."""
     original = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     stack.callback(os.close, original)

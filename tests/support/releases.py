@@ -15,6 +15,7 @@ from imaged.migrations import HEAD
 
 ROOT = Path(__file__).parents[2]
 PREVIOUS_REVISION = "1bb6b835a905"  # The last commit whose nodes advertise no formats.
+PREVIOUS_RELEASE = "f65f5079"  # The start of the life-cycle test. It has shared format 5.
 NEXT_FORMAT = SHARED_FORMAT_MAX + 1
 NEXT_HEAD = f"{int(HEAD) + 1:04}"
 NEXT_MIGRATION = f"""

@@ -1,0 +1,199 @@
+"""An operator's view of one machine, with Ringstack from the Debian package or from a clone."""
+
+from __future__ import annotations
+
+import abc
+import json
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from cli import packaged
+from cli.guest import image as guest_image
+from core.installation import Installation
+from noded.database_cluster.record import read_record
+from noded.database_cluster.seat_files import seat_directory
+from tests.lifecycle.container import TIMEOUT_S, Container
+from tests.support import tool_install
+from tests.support.releases import PREVIOUS_RELEASE, ROOT
+from tests.support.two_node_lab import until
+
+DATA = packaged.DATA
+DISK = "/srv/ringstack/disk1"  # An empty directory for a device outside `DATA`.
+UNITS = ("ringstack.service", "ringstack-agents.service")
+CACHE = Path("~/.cache/ringstack/releases").expanduser()
+
+
+def clone_previous_release() -> Path:
+    """Return a cached clone of the previous release. This repository needs its full history."""
+    source = CACHE / PREVIOUS_RELEASE / "source"
+    if not source.exists():
+        source.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=source.parent) as scratch:
+            clone = Path(scratch, "clone")
+            tool_install.run("git", "clone", "--no-checkout", ROOT, clone)
+            tool_install.run("git", "-C", clone, "checkout", PREVIOUS_RELEASE)
+            clone.rename(source)
+    return source
+
+
+class Node(Container, abc.ABC):
+    """A machine whose commands follow docs/operations/install.md for one installation method."""
+
+    @staticmethod
+    @abc.abstractmethod
+    def build(source: Path, directory: Path) -> Path:
+        """Return the installable form of a clone. New files go into `directory`."""
+
+    @abc.abstractmethod
+    def install(self, release: Path) -> None:
+        """Install a result of `build` on an empty machine, without starting the cloud."""
+
+    @abc.abstractmethod
+    def upgrade(self, release: Path) -> None:
+        """Replace the release of a running node with a result of `build`."""
+
+    @abc.abstractmethod
+    def start(self) -> None:
+        """Start the node, unless it is running."""
+
+    @abc.abstractmethod
+    def stop(self) -> None:
+        """Stop the node and its guests."""
+
+    @classmethod
+    def build_previous_release(cls) -> Path:
+        """Return the result of `build` for the previous release, which is cached."""
+        source = clone_previous_release()
+        link = source.with_name(cls.__name__)
+        if not link.exists():
+            link.symlink_to(cls.build(source, source.parent))
+        return link.resolve()
+
+    def ringstack(self, *arguments: str | Path) -> str:
+        """Run `sudo ringstack ...`, assert that it succeeds, and return its standard output."""
+        return self.run("ringstack", *arguments)
+
+    def json(self, *arguments: str) -> Any:
+        """Run a command with `--json`, and parse its output."""
+        return json.loads(self.ringstack(*arguments, "--json"))
+
+    def variables(self) -> dict[str, str]:
+        """Return the variables of `ringstack env`."""
+        return dict(json.loads(self.ringstack("env", "--format", "json")))
+
+    def succeeds(self, *arguments: str) -> bool:
+        """Return True if `ringstack ...` exits with status 0."""
+        return self.attempt("ringstack", *arguments).returncode == 0
+
+    def database_directory(self) -> Path:
+        """Return the directory of a controller's PostgreSQL and etcd files."""
+        record = read_record(Installation(self.path(DATA)))
+        assert record is not None
+        return seat_directory(Installation(DATA), record)
+
+    def write_file(self, path: str, content: bytes) -> str:
+        """Create a file that all users of the machine can read, and return `path`."""
+        self.path(path).write_bytes(content)
+        self.path(path).chmod(0o644)
+        return path
+
+    def save_logs(self, parent: Path) -> None:
+        """Copy the journal and the logs of the daemons and the guests to a new subdirectory."""
+        target = Path(tempfile.mkdtemp(prefix=f"{self.name}-", dir=parent))
+        (target / "journal.log").write_text(self.run("journalctl", "--no-pager"))
+        for pattern in ("logs/*.log", "compute/m/**/*.log"):
+            for path in self.path(DATA.parent).glob(f"{DATA.name}*/{pattern}"):
+                with (target / path.name).open("ab") as saved:
+                    saved.write(path.read_bytes())
+
+
+class PackageNode(Node):
+    """A node whose systemd runs the units of the Debian package, with their sandbox."""
+
+    @staticmethod
+    def build(source: Path, directory: Path) -> Path:
+        tool_install.run("env", "COMPRESSION=gzip", source / "deploy/debian/build.sh")
+        (package,) = source.glob("build/packages/*.deb")
+        return Path(shutil.copy(package, directory))
+
+    def install(self, release: Path) -> None:
+        self._install_package(release)
+        self.run("install", "-d", "-o", packaged.USER, "-g", packaged.USER, DISK)
+        drop_in = self.path("/etc/systemd/system/ringstack.service.d/override.conf")
+        drop_in.parent.mkdir()
+        drop_in.write_text("[Service]\nReadWritePaths=/srv/ringstack\n")
+        # The machine cannot download the kernel of the default image.
+        cache = self.path(packaged.HOME) / guest_image.CACHE.relative_to("~")
+        cache.mkdir(parents=True)
+        shutil.copy(guest_image.kernel_package(guest_image.CACHE.expanduser()), cache)
+        self.run("chown", "--recursive", f"{packaged.USER}:", packaged.HOME)
+
+    def upgrade(self, release: Path) -> None:
+        before = self._unit_values("InvocationID")
+        self._install_package(release)
+        # Both units restart, so that the guests shut down before their disks disappear.
+        self._wait_for_units()
+        assert before.isdisjoint(self._unit_values("InvocationID"))
+        verification = self.attempt("systemd-analyze", "verify", "--man=no", *UNITS)
+        assert verification.stdout + verification.stderr == ""
+
+    def reboot(self) -> None:
+        super().reboot()
+        self._wait_for_units()
+
+    def _unit_values(self, name: str) -> set[str]:
+        return set(self.run("systemctl", "show", "--value", "--property", name, *UNITS).split())
+
+    def _wait_for_units(self) -> None:
+        """Assert that both units are active once systemd has finished starting them."""
+        until(lambda: self._unit_values("Job") == set(), "the start of the units", TIMEOUT_S)
+        assert self._unit_values("ActiveState") == {"active"}, self.run("journalctl", "-n", "40")
+
+    def _install_package(self, release: Path) -> None:
+        self.run("dpkg", "--install", self.write_file("/tmp/ringstack.deb", release.read_bytes()))
+
+    def start(self) -> None:
+        self.run("systemctl", "enable", "--now", "--no-block", "ringstack")
+        self._wait_for_units()
+
+    def stop(self) -> None:
+        self.run("systemctl", "stop", "ringstack")
+        assert self._unit_values("ActiveState") == {"inactive"}
+
+
+class SourceNode(Node):
+    """A node that root runs from a clone, with the libraries of this virtual environment."""
+
+    @staticmethod
+    def build(source: Path, directory: Path) -> Path:
+        packages = (path.parent for path in source.glob("*/__init__.py"))
+        tool_install.run(sys.executable, "-m", "compileall", "-q", *packages)
+        return source
+
+    def install(self, release: Path) -> None:
+        command = self.path("/usr/local/bin/ringstack")
+        variables = f"PYTHONPATH='{release}' RINGSTACK_DATA={DATA}"
+        command.write_text(f"#!/bin/sh\n{variables} exec '{sys.executable}' -m cli.main \"$@\"\n")
+        command.chmod(0o755)
+        self.run(sys.executable, "-m", "cli.cloud.compute_prerequisites")  # As in `make setup`.
+        self.run("mkdir", "--parents", DISK)
+
+    def reboot(self) -> None:
+        self.stop()
+        super().reboot()
+        self.start()
+
+    def upgrade(self, release: Path) -> None:
+        self.stop()
+        self.install(release)
+        self.start()
+
+    def start(self) -> None:
+        if not self.succeeds("status"):
+            self.ringstack("up", "--detach")
+
+    def stop(self) -> None:
+        self.ringstack("down")

@@ -1,0 +1,229 @@
+"""The stages of an installation's life, with the commands of the operator's guide."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import sqlite3
+import tarfile
+from collections.abc import Collection, Iterable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pyrage
+
+from apid.services import SCHEMA_OWNERS, SERVICES, ServiceEntry
+from core.data_format import SHARED_FORMAT_MAX
+from sim.chaos.node import CLUSTER_PORT
+from tests.lifecycle.clients import TIMEOUT_S, Endpoint
+from tests.lifecycle.encryption_checks import check_tls
+from tests.lifecycle.lab import PUBLIC_BRIDGE, Lab
+from tests.lifecycle.node import DATA, DISK, Node
+from tests.lifecycle.tenant import Tenant
+from tests.lifecycle.workloads.servers import COMPUTE, SERVERS
+from tests.lifecycle.workloads.table import WORKLOADS
+from tests.support.two_node_lab import until
+
+PROXIES = 2
+NODE_SETTINGS = ("proxy_count", str(PROXIES), "network.bridges", f'{{public = "{PUBLIC_BRIDGE}"}}')
+HOST = "OS-EXT-SRV-ATTR:host"
+ARCHIVE, KEY_FILE = "/tmp/cloud.age", "/tmp/recovery.key"
+
+
+class Scenario:
+    """One cloud. `previous` and `current` are releases, as `Node.build` returns them.
+
+    Only a thorough run gives the second project a database, because its image takes minutes.
+    """
+
+    tenant: Tenant
+
+    def __init__(self, lab: Lab, previous: Path, current: Path, *, is_thorough: bool) -> None:
+        self._is_thorough = is_thorough
+        self.lab, self.nodes = lab, lab.nodes
+        self._previous, self._current = previous, current
+        self._ca_file = lab.logs / "ca.crt"
+
+    def install_previous_release(self) -> None:
+        """Create a cloud with HTTPS on one machine, and use every service."""
+        node = self.lab.add_machine()
+        node.install(self._previous)
+        node.ringstack("config", "set", "listen", node.address, "tls", "true", *NODE_SETTINGS)
+        node.start()
+        self._copy_ca_file(node)
+        # systemd reports the start before the default resources exist. The flavors come last.
+        admin = self._endpoints()[0].administrator()
+        until(lambda: admin.call("GET", f"{COMPUTE}/flavors")["flavors"], "the flavors", TIMEOUT_S)
+        hosts = f"{COMPUTE}/os-hypervisors"
+        until(lambda: admin.call("GET", hosts)["hypervisors"], "the compute host", TIMEOUT_S)
+        self._create_tenant("shop")
+
+    def upgrade(self) -> None:
+        """Install this release. Clients get the CA file now, and never again."""
+        (node,) = self.nodes
+        node.upgrade(self._current)
+        (status,) = node.json("upgrade", "status")["nodes"]
+        assert status["formats"]["active"] == SHARED_FORMAT_MAX
+        self._copy_ca_file(node)
+
+    def restore_single_node(self) -> None:
+        """Lose the data directory, and restore it from the devices with the recovery key."""
+        (node,) = self.nodes
+        self._back_up(node, SERVICES)
+        node.stop()
+        node.save_logs(self.lab.logs)
+        everything_else = (DATA, "-mindepth", "1", "-maxdepth", "1", "!", "-name", "devices")
+        node.run("find", *everything_else, "-exec", "rm", "-r", "{}", "+")
+        node.ringstack("backup", "restore", "--key-file", KEY_FILE)
+        node.start()
+
+    def reboot_and_grow(self) -> None:
+        """Reboot the machine into cluster mode, join two machines, and spread the data."""
+        (first,) = self.nodes
+        first.ringstack("config", "set", "cluster_listen", f"{first.address}:{CLUSTER_PORT}")
+        first.reboot()
+        for zone in (2, 3):
+            self._join(first, zone)
+        assert not any(node.path(DATA / "keys/signing.key").exists() for node in self.nodes[1:])
+        first.ringstack("ring", "throttle", "1000")  # The default rate yields to the guests.
+        first.ringstack("ring", "apply")
+
+    def enable_high_availability(self) -> None:
+        """Move the database from SQLite to a PostgreSQL cluster."""
+        self.nodes[0].ringstack("ha", "enable")
+        self._wait_until_healthy()
+
+    def lose_first_node(self) -> None:
+        """Destroy the machine that runs all guests and routers, and evacuate its servers."""
+        first = self.nodes[0]
+        self.lab.destroy(first)
+        admin = self._endpoints()[-1].administrator()
+        web_server = self.tenant.state_of("compute-api")["path"]
+        until(lambda: admin.show(web_server)[HOST] != first.name, "the evacuation", TIMEOUT_S)
+        for server in admin.call("GET", f"{SERVERS}?all_tenants=1&host={first.name}")["servers"]:
+            admin.call("POST", f"{SERVERS}/{server['id']}/action", {"evacuate": {}})
+
+    def replace_first_node(self) -> None:
+        """Make a new machine the third controller, and migrate the running web server to it."""
+        survivor, admin, lost = self.nodes[0], self.tenant.admin, "n0"
+        survivor.ringstack("node", "remove", lost, "--lost")
+        node = self._join(survivor, zone=1)
+        survivor.ringstack("ha", "replace", lost, node.name)
+        survivor.ringstack("ring", "apply")
+        survivor.ringstack("node", "remove", lost)
+        for path, key in (f"{COMPUTE}/os-services", "services"), ("/network/v2.0/agents", "agents"):
+            for record in admin.call("GET", f"{path}?host={lost}")[key]:
+                admin.call("DELETE", f"{path}/{record['id']}")
+        self._wait_until_healthy()
+        server = self.tenant.state_of("compute-api")["path"]
+        migration = {"os-migrateLive": {"host": node.name, "block_migration": "auto"}}
+        admin.call("POST", f"{server}/action", migration)
+        assert admin.wait_for(server, "ACTIVE")[HOST] == node.name
+
+    def restore_cluster(self) -> None:
+        """Lose the database files of all controllers, and restore the newest backup."""
+        self._back_up(self.nodes[-1], SCHEMA_OWNERS)
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(lambda node: node.stop(), self.nodes))
+            for node in self.nodes:
+                node.run("rm", "-r", node.database_directory())
+            list(pool.map(lambda node: node.start(), self.nodes))
+        self.nodes[0].ringstack("backup", "restore", "--database-only")
+        self._wait_until_healthy()
+
+    def add_second_project(self) -> None:
+        """Create every kind of resource again, now with this release on the restored cluster."""
+        self._create_tenant("office", () if self._is_thorough else ("managed-guests", "database"))
+
+    def verify(self) -> None:
+        """Check the TLS of every node, and use every service through the newest node."""
+        endpoints = self._endpoints()
+        for endpoint in endpoints:
+            check_tls(endpoint)
+            _check_file_access(endpoint.node)  # Fail early, instead of waiting for a timeout.
+        self.tenant.connect(endpoints)
+        self.tenant.verify_all()
+        for node in self.nodes:
+            _check_daemons(node)
+
+    def check_consistency(self) -> None:
+        """Run the operator's consistency checks of the control plane and of the stored data."""
+        self.nodes[0].ringstack("check", "cloud")
+        self.nodes[0].ringstack("fsck")
+
+    def _copy_ca_file(self, node: Node) -> None:
+        self._ca_file.write_text(node.run("cat", node.variables()["OS_CACERT"]))
+
+    def _create_tenant(self, name: str, omitted: Collection[str] = ()) -> None:
+        self.tenant = Tenant(name, self._endpoints(), self.lab.logs)
+        self.tenant.create_all({key: WORKLOADS[key] for key in WORKLOADS if key not in omitted})
+
+    def _endpoints(self) -> list[Endpoint]:
+        """Return the endpoints of all nodes, once their APIs pass the health check."""
+        endpoints = [Endpoint(node, self._ca_file) for node in self.nodes]
+
+        def are_healthy() -> bool:
+            return all(endpoint.request("GET", "/healthcheck").ok for endpoint in endpoints)
+
+        until(are_healthy, "the health check", TIMEOUT_S)
+        return endpoints
+
+    def _join(self, member: Node, zone: int) -> Node:
+        node, token = self.lab.add_machine(), member.json("node", "token")
+        node.install(self._current)
+        node.ringstack("config", "set", *NODE_SETTINGS)
+        node.ringstack(
+            *("node", "join", token["address"], "--token", token["token"], "--zone", str(zone)),
+            *("--listen", node.address, "--cluster-listen", f"{node.address}:{CLUSTER_PORT}"),
+            *("--devices", DISK),
+        )
+        node.start()
+        check_tls(Endpoint(node, self._ca_file))
+        return node
+
+    def _wait_until_healthy(self) -> None:
+        until(lambda: self.nodes[-1].succeeds("ha", "status"), "a healthy cluster", TIMEOUT_S)
+
+    def _back_up(self, node: Node, services: Iterable[ServiceEntry]) -> None:
+        """Store a backup in the cloud, and check that it has every column of the `services`."""
+        key = node.ringstack("backup", "key").strip()
+        node.write_file(KEY_FILE, key.encode())
+        node.ringstack("backup", "create")
+        node.ringstack("backup", "download", "--output", ARCHIVE)
+        identity = pyrage.x25519.Identity.from_str(key)
+        content = pyrage.decrypt(node.path(ARCHIVE).read_bytes(), [identity])
+        declared = {
+            (table.name, column.name)
+            for service in services
+            if service.version_table
+            for table in service.load_schema().metadata.tables.values()
+            for column in table.columns
+        }
+        assert declared - _archived_columns(content) == set(), "the backup lacks these columns"
+
+
+def _archived_columns(archive: bytes) -> set[tuple[str, str]]:
+    """Return the table and the name of each database column in a decrypted archive."""
+    with (
+        tarfile.open(fileobj=io.BytesIO(archive)) as files,
+        contextlib.closing(sqlite3.connect(":memory:")) as database,
+    ):
+        snapshot = files.extractfile("database.sqlite")
+        assert snapshot is not None
+        database.deserialize(snapshot.read())
+        query = "SELECT t.name, c.name FROM sqlite_master t, pragma_table_info(t.name) c"
+        return set(database.execute(query))
+
+
+def _check_daemons(node: Node) -> None:
+    """Assert that a node's daemons run, and that none has crashed or was denied a file."""
+    processes = node.json("status")["processes"]
+    assert [process["name"] for process in processes if not process["ready"]] == []
+    assert [process["name"] for process in processes if process["restarts"]] == []
+    assert sum(process["name"].startswith("proxy") for process in processes) == PROXIES
+    _check_file_access(node)
+
+
+def _check_file_access(node: Node) -> None:
+    pattern = "Read-only file system|Permission denied|Operation not permitted"
+    assert node.attempt("grep", "-rhE", pattern, DATA / "logs").stdout == ""
