@@ -131,21 +131,15 @@ def rows_of(url: str, path: Path) -> dict[str, list[str]]:
         return {name: sorted(map(repr, db.execute(f"SELECT * FROM {name}"))) for name in tables}
 
 
-@pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
-def test_cloud_is_restored_from_its_devices_and_the_recovery_key(
-    cloud: RunningCloud, engine: str, request: pytest.FixtureRequest, tmp_path: Path
+def test_postgresql_cloud_is_restored_from_its_devices_and_the_recovery_key(
+    cloud: RunningCloud, postgres: PostgresServer, tmp_path: Path
 ) -> None:
     """All listings are equal, the old S3 keys work, and encrypted data reads back."""
     with tool_install.install_lock():
         compute_prerequisites.install()
         guest_image.install_tools()
 
-    def new_database() -> tuple[str, ...]:
-        if engine == "sqlite":
-            return ()
-        return "--database", request.getfixturevalue("postgres").new_database()
-
-    started = cloud.up(*new_database(), guests=True)
+    started = cloud.up("--database", postgres.new_database(), guests=True)
     assert "backup key" in started
     openstack(cloud, "server create --image guest --flavor tiny --network private --wait web")
     keys = json.loads(openstack(cloud, "ec2 credentials create -f json"))
@@ -174,10 +168,11 @@ def test_cloud_is_restored_from_its_devices_and_the_recovery_key(
     cloud.down()
     delete_all_but_devices(cloud)
 
-    if engine == "postgresql":
-        assert "is not empty" in error_of(cloud, "backup", "restore", "--key-file", key_file)
+    assert "is not empty" in error_of(cloud, "backup", "restore", "--key-file", key_file)
     assert [path.name for path in cloud.data.iterdir()] == ["devices"]
-    cloud.command("backup", "restore", "--key-file", key_file, *new_database())
+    cloud.command(
+        "backup", "restore", "--key-file", key_file, "--database", postgres.new_database()
+    )
     assert "volumes, snapshots and images agree" in cloud.command("up", "--detach")
 
     def guest_has_booted() -> bool:

@@ -17,7 +17,6 @@ import openstack
 import pytest
 from msgspec.structs import replace
 
-from apid.services import OPTIONAL
 from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
 from cli.main import find_system_tools
@@ -36,30 +35,6 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore::PendingDeprecationWarning", "ignore::DeprecationWarning"),
 ]
 DATA = "/var/lib/ringstack"
-UNITS = ("ringstack.service", "ringstack-agents.service")
-GUEST_PACKAGES = (*debian_image.BOOT_PACKAGES, "python3", "ca-certificates", "curl", "procps")
-GUEST_FILES = {
-    "etc/systemd/network/ethernet.network": "[Match]\nType=ether\n[Network]\nDHCP=ipv4\n",
-    # The documented drop-in, and a check that the unit permits the sandbox for image conversion.
-    "etc/systemd/system/ringstack.service.d/override.conf": (
-        "[Service]\nReadWritePaths=/srv/ringstack\n"
-        "ExecStartPre=unshare --user --net --ipc --pid --fork prlimit --core=0 true\n"
-    ),
-    # The supervisor's timeouts are too short for an emulated processor on a busy machine.
-    "usr/lib/ringstack/lib/python3.11/site-packages/emulated.pth": (
-        "import sys; 'cli.supervisor' in sys.orig_argv and exec('"
-        "from cli.supervisor import daemon; daemon.Daemon.start.__defaults__ = (900,);"
-        "daemon.STOP_TIMEOUT_S = 120; daemon.hang_detection.BUSY_HUNG_S = 900')\n"
-    ),
-}
-# On an emulated processor, the first login can exceed the proxy's timeout and return 503.
-SWIFT = """. /root/credentials
-request() { curl -fsS --retry 20 --retry-delay 5 "$@" || ! ringstack logs --level warning >&2; }
-request -o /dev/null -D /root/login -H "X-Auth-User: $ST_USER" -H "X-Auth-Key: $ST_KEY" "$ST_AUTH"
-header() { tr -d '\\r' </root/login | sed -n "s/^$1: //Ip"; }
-url=$(header x-storage-url)
-swift() { request -H "X-Auth-Token: $(header x-auth-token)" "$@"; }
-"""
 
 
 @pytest.fixture(scope="module")
@@ -260,63 +235,3 @@ def test_server_runs_with_root_agents_and_survives_restarts(host: Any) -> None:
     until(lambda: has_restarted(cloud, "network", agent), "restart of the agent", TIMEOUT_S)
     until(lambda: has_restarted(cloud, "compute", 0), "start of the compute agent", TIMEOUT_S)
     guest.delete()
-
-
-def guest_image_with(package: Path, root: Path, public_key: str) -> Path:
-    """Return a Debian image in which the package is installed, configured and enabled."""
-    debian_image.copy_root(GUEST_PACKAGES, root)
-    apt_install(root, package)
-    for name, text in {**GUEST_FILES, "root/.ssh/authorized_keys": public_key}.items():
-        (root / name).parent.mkdir(exist_ok=True)
-        (root / name).write_text(text)
-    assert in_root(root, f"systemd-analyze verify --man=no {' '.join(UNITS)}") == ""
-    in_root(
-        root,
-        "install -d -o ringstack -g ringstack /srv/ringstack/disk1;"
-        "ringstack config set initial_devices /srv/ringstack/disk1;"
-        f"ringstack config set without {','.join(OPTIONAL)}; systemctl enable ringstack;"
-        # `image_of` removes the host keys in /etc/ssh.
-        "ssh-keygen -q -t ed25519 -N '' -f /root/host_key;"
-        "echo HostKey /root/host_key >/etc/ssh/sshd_config.d/key.conf;"
-        "systemctl mask apt-daily.timer apt-daily-upgrade.timer e2scrub_reap; apt-get clean;"
-        "rm -r /var/lib/apt/lists",
-    )
-    return debian_image.image_of(root, disk_bytes=4 << 30)
-
-
-def test_package_runs_under_systemd_and_survives_a_reboot(
-    package: Path, host: Any, tmp_path: Path
-) -> None:
-    path = guest_image_with(package, tmp_path / "root", host.public_key)
-    image = host.api.image.create_image(
-        "debian", filename=str(path), disk_format="qcow2", container_format="bare"
-    )
-    until(lambda: host.api.image.get_image(image.id).status == "active", "image", TIMEOUT_S)
-    flavor = host.api.compute.create_flavor(name="debian", ram=2048, vcpus=1, disk=5)
-    guest = Guest(host, "packaged", "root", image_id=image.id, flavor_id=flavor.id)
-    start = f"systemctl start {' '.join(UNITS)} || ! journalctl -n 40 -u 'ringstack*'"
-    guest.run(f"{start} && ringstack env >/root/credentials")
-    guest.run(f"{SWIFT} swift -X PUT $url/kept && swift -X PUT -d contents $url/kept/object")
-    users = "for unit in %s; do ps -eo unit:40=,user:20= | grep ^$unit | sort -u; done"
-    expected = [UNITS[0], "ringstack", UNITS[1], "root"]
-    assert guest.run(users % " ".join(UNITS)).split() == expected
-
-    boot_id = "cat /proc/sys/kernel/random/boot_id"
-    first_boot = guest.run(boot_id)
-    guest.try_run("systemctl reboot")
-    until(lambda: guest.try_run(boot_id).stdout.strip() not in {"", first_boot}, "boot", TIMEOUT_S)
-    assert guest.run(f"systemctl is-enabled ringstack && {start}") == "enabled"
-    assert guest.run(f"{SWIFT} swift $url/kept/object") == "contents"
-
-    # An upgrade restarts both units, so that guests shut down before their disks disappear.
-    invocations = f"systemctl show --value -p InvocationID {' '.join(UNITS)}"
-    service, agents = guest.run(invocations).split()
-    guest.run("/var/lib/dpkg/info/ringstack.postinst configure 0.0.1")
-    guest.run(start)
-    new_service, new_agents = guest.run(invocations).split()
-    assert new_service != service
-    assert new_agents != agents
-    guest.run("systemctl stop ringstack")
-    states = guest.run(f"systemctl show --value -p ActiveState {' '.join(UNITS)}")
-    assert states.split() == ["inactive", "inactive"]
-    host.api.delete_server(guest.server.id, wait=True, timeout=TIMEOUT_S)

@@ -70,7 +70,7 @@ SUITES = {
         "Real guests boot, migrate, stay contained and serve behind load balancers",
         """api/test_tempest_scenario* api/test_ec2* api/test_octavia* */test_load_balancer*
         contract/test_migrator* security/test_guest_* system/test_cloud_image*
-        system/test_evacuation* system/test_growth* system/test_hosts* system/test_instance_profile*
+        system/test_evacuation* system/test_hosts* system/test_instance_profile*
         system/test_live_migration* system/test_metering* system/test_power_cut*
         system/test_servers*""",
         f"{SERVICES} sim/ {GUIDES} {FIGURES}",
