@@ -385,7 +385,8 @@ def log_tail(installation: Installation, names: list[str]) -> str:
     lines = []
     for name in names:
         path = installation.logs / f"{name}.log"
-        lines += [f"  {path.name}: {line[-400:]}" for line in failure_lines(path)]
+        tail = [f"  {path.name}: {line[-400:]}" for line in failure_lines(path)]
+        lines += tail or [f"  {name} did not become ready and logged nothing; see supervisor.log"]
     return "\n".join(lines) + f"\nFull logs are in {installation.logs}."
 
 

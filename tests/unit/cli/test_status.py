@@ -121,7 +121,7 @@ def test_sbin_directories_are_added_to_path(
 
 
 def test_failed_start_shows_only_the_failed_daemons_logs(tmp_path: Path) -> None:
-    """Other daemons' logs are omitted, and a missing log is not an error."""
+    """Other daemons' logs are omitted, and a daemon without a log is still named."""
     installation = Installation(tmp_path)
     installation.logs.mkdir()
     (installation.logs / "apid.log").write_text("1\n2\n3\nthe database is newer\n")
@@ -131,6 +131,7 @@ def test_failed_start_shows_only_the_failed_daemons_logs(tmp_path: Path) -> None
         "  apid.log: 2",
         "  apid.log: 3",
         "  apid.log: the database is newer",
+        "  proxy-0 did not become ready and logged nothing; see supervisor.log",
         f"Full logs are in {installation.logs}.",
     ]
 
