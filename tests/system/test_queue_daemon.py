@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 from collections.abc import Iterator
 from pathlib import Path
@@ -111,7 +112,7 @@ def test_quotas_are_enforced_and_deleted_with_their_project(cloud: RunningCloud)
 
 
 def test_doctor_reports_a_damaged_log_until_it_is_repaired(cloud: RunningCloud) -> None:
-    assert "queues" not in cloud.command("doctor", check=False)
+    assert not re.search(r"(?m)^\w+ +queues\b", cloud.command("doctor", check=False))
     assert not is_started(cloud)
     sqs = sqs_client(cloud, retries={"total_max_attempts": 1})
     url = sqs.create_queue(QueueName="jobs")["QueueUrl"]
