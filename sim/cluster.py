@@ -33,7 +33,7 @@ from store.paged_history import PAGE_ENTRIES
 from store.rebalance.conductor import Conductor, Progress, run_conductor
 from store.record_cache import RecordCache
 from store.registers import Registers
-from store.repair.agent import PassResult, heal, run_repair_pass
+from store.repair.agent import Agent, PassResult, heal, run_repair_pass
 from store.repair.registers import CompareSchedule
 from store.repair.throttle import Throttle
 from store.shards import ShardLimits
@@ -77,11 +77,17 @@ def build_draft(count: int, copies: int = COPIES, devices_per_process: int = 1) 
 
 
 class ProxyNode:
-    """Simulated proxy: a store client with its own clock."""
+    """Simulated proxy: a store client with its own clock.
+
+    It also runs the repair agents of some storage nodes. Like a node daemon, an agent therefore
+    crashes independently of the devices that it repairs.
+    """
 
     def __init__(self, cluster: SimCluster, number: int) -> None:
         self._cluster = cluster
+        self._number = number
         self.name = f"p{number}"
+        self.agents: list[Agent] = []
         self._skew_us = cluster.draw_skew_us()
         self.store: ClusterStore | None = None
         self.env = SimEnv(cluster.loop, cluster.fork_rng(), self._skew_us)
@@ -124,13 +130,27 @@ class ProxyNode:
         assert self._links is not None
         return self._links.epoch
 
+    @property
+    def links(self) -> Cluster:
+        """The running proxy's ring and connections."""
+        assert self._links is not None
+        return self._links
+
     async def _repair_forever(self) -> None:
-        while True:
+        cluster = self._cluster
+        while not cluster.incremental_repair:
             await asyncio.sleep(REPAIR_INTERVAL_S)
             await self.repair()
+        assert self.store is not None
+        nodes = list(cluster.processes)[self._number :: len(cluster.proxies)]
+        self.agents = [Agent(self.links, self.store, node, REPAIR_INTERVAL_S) for node in nodes]
+        try:
+            await asyncio.gather(*(agent.run() for agent in self.agents))
+        except ExceptionGroup as group:
+            cluster.loop.failures.append(f"a repair agent failed: {group.exceptions[0]!r}")
 
     async def repair(self) -> PassResult:
-        """Run one pass of the repair agent."""
+        """Run one repair pass that compares the complete tables of all devices."""
         assert self._links is not None
         assert self.store is not None
         return await run_repair_pass(self._links, self.store, Throttle(), compared=self.compared)
@@ -267,6 +287,7 @@ class SimCluster:
         self.page_entries = PAGE_ENTRIES  # Applies to proxies that start later.
         self.on_proxy_start: Callable[[ClusterStore], None] | None = None
         self.repairing = repairing
+        self.incremental_repair = True  # If cleared before `start`, each proxy repairs all devices.
         self.sweeping = repairing
         self.faults = faults
         self.broken = broken

@@ -13,6 +13,7 @@ from core.ballot import ZERO
 from objectd import wire
 from objectd.change_counters import ChangeCounters
 from objectd.device import Device as ObjectDevice
+from objectd.index.tally_changes import TallyChanges
 from objectd.rpc import ring as ring_calls
 from ring.device import Device
 from sim import change_mutants, split_mutants
@@ -33,6 +34,7 @@ from store.record import ObjectRecord
 from store.record_cache import RecordCache, Sample
 from store.register_read import RegisterReader
 from store.register_types import MutationResult
+from store.repair.tracker import TableTracker
 from store.round import Replies
 from store.sweep import tombstones
 from store.sweep.orphans import OrphanSweep
@@ -154,7 +156,14 @@ def _unapplied_if_uncertain(
     return original(pages, outcome and outcome._replace(certain=True))
 
 
+def _unchanged_if_unknown(original: Original, changes: TallyChanges, cursor: object) -> Any:
+    return original(changes, cursor) or []
+
+
 PATCHES: Patches = {
+    "repair-change-unrecorded": [Patch(TallyChanges, "record", returning(None))],
+    "repair-forgets-unfinished": [Patch(TableTracker, "compare_again", returning(None))],
+    "repair-trusts-old-cursor": [Patch(TallyChanges, "since", _unchanged_if_unknown)],
     "accept-not-counted": [Patch(ChangeCounters, "raise_register", returning(None))],
     "fence-not-counted": [Patch(ChangeCounters, "raise_range", returning(None))],
     "ring-not-counted": [Patch(ring_calls, "_revoke_counters", returning(None))],

@@ -29,6 +29,9 @@ MUTANTS = {
     "locks-by-own-clock": "retention expiry is checked against a single proxy's clock",
     "index-trusted": "an index is trusted instead of rebuilt after a crash or power loss",
     "split-no-final-copy": "a split publishes its children without the writes made during the copy",
+    "repair-change-unrecorded": "a device does not record which partitions have changed",
+    "repair-forgets-unfinished": "a partition whose repair failed is not compared again",
+    "repair-trusts-old-cursor": "a device that cannot serve a cursor reports no changes",
 }
 
 # Random histories rarely or never expose these mutants. They are tested with fixed schedules in

@@ -11,6 +11,7 @@ Checked properties:
 - *versions*: the history of a versioned container is linearizable.
 - *sharded*: after splits and merges, each name is stored only in the shard that covers it.
 - *changes*: each consumer receives every change of a key, in order, and no other.
+- *repaired*: the nodes' repair agents bring every record and every piece to its primary devices.
 - *swept*: no unreferenced blob or tombstone remains, and every referenced blob exists.
 """
 
@@ -46,6 +47,7 @@ from sim.uploads import Uploader
 from sim.workload import ACCOUNT, CONTAINERS, Client, InvariantViolation, choose_keys, read_etag
 from store import names
 from store.cluster_store import ClusterStore
+from store.layout import layout_of_piece
 from store.record import ListQuery, ObjectName
 from store.sweep.tombstones import MAX_BALLOT
 from store.versions import LONG_BYTES
@@ -83,7 +85,7 @@ class Outcome(NamedTuple):
     log: tuple[str, ...]
 
 
-def run_seed(
+def run_seed(  # noqa: PLR0913
     seed: int,
     broken: frozenset[str] = frozenset(),
     *,
@@ -92,13 +94,15 @@ def run_seed(
     paged: bool = False,
     watched: bool = False,
     counters: bool | None = None,
+    full_repair: bool = False,
 ) -> Outcome:
     """Simulate one seed and return its outcome.
 
     With `moving`, objects also move between storage policies. With `counters`, proxies cache
     records and validate them with change counters. By default, the seed decides that.
     With `paged`, versioning clients run, and their older versions move to tiny pages. With
-    `watched`, clients also write to a container that has consumers.
+    `watched`, clients also write to a container that has consumers. With `full_repair`, repair
+    compares complete tables, which replays the seeds that were saved in that mode.
     """
     watched = watched or (seed >= WATCHED_FROM and seed % WATCHED_CYCLE in WATCHED_TURNS)
     if counters is None:
@@ -108,14 +112,21 @@ def run_seed(
     try:
         with inject(PATCHES, broken):
             return _run_seed(
-                seed, broken, faults, moving=moving, counters=counters, paged=paged, watched=watched
+                seed,
+                broken,
+                faults,
+                moving=moving,
+                counters=counters,
+                paged=paged,
+                watched=watched,
+                full_repair=full_repair,
             )
     finally:
         gc.enable()
         gc.collect()
 
 
-def _run_seed(
+def _run_seed(  # noqa: PLR0913
     seed: int,
     broken: frozenset[str],
     faults: Faults | None,
@@ -124,6 +135,7 @@ def _run_seed(
     counters: bool,
     paged: bool,
     watched: bool,
+    full_repair: bool,
 ) -> Outcome:
     rng = random.Random(seed)
     chosen_faults = faults or swarm(rng)
@@ -143,6 +155,7 @@ def _run_seed(
             long_version_bytes=0 if seed // VERSIONS_EVERY % 2 else LONG_BYTES,
             broken=broken,
         )
+        cluster.incremental_repair = not full_repair
         if seed >= SPLITS_FROM and seed % SPLITS_CYCLE in SPLITS_TURNS:
             cluster.shard_limits = splits.LIMITS
         if counters:
@@ -269,6 +282,8 @@ async def _run_workload(  # noqa: PLR0913
     await _retry_until_success(partial(_repair, cluster))
     await _retry_until_success(partial(_reclaim, cluster))
     await _sweep_all(cluster)
+    if cluster.incremental_repair:
+        await _retry_until_success(partial(_require_pieces_in_place, cluster))
     await _final_reads(cluster, history, keys)
     if version_client_count:
         store = cluster.proxies[-1].store
@@ -315,6 +330,9 @@ async def _require_ring_at_goal(cluster: SimCluster) -> None:
 
     Once the change has finished, wiped devices are running again as empty devices.
     """
+    if cluster.incremental_repair:
+        for proxy in cluster.proxies:
+            proxy.links.install(cluster.newest)  # Node daemons also receive the ring by gossip.
     primary = cluster.primary
     if primary is not None and (primary.active or primary.epoch.joint):
         raise Unavailable(
@@ -329,12 +347,16 @@ async def _scrub(cluster: SimCluster) -> None:
 
 
 async def _repair(cluster: SimCluster) -> None:
-    """Run a repair pass. Raise Unavailable if it found work or if replicas still differ."""
-    await cluster.proxies[0].heal()
-    result = await cluster.proxies[0].repair()
+    """Raise Unavailable if the latest repair passes found work or if replicas still differ."""
+    if cluster.incremental_repair:  # A full pass would hide the differences that the agents miss.
+        results = [agent.last_result for proxy in cluster.proxies for agent in proxy.agents]
+    else:
+        await cluster.proxies[0].heal()
+        results = [await cluster.proxies[0].repair()]
     epoch = cluster.newest
-    if not result.complete or result.registers or result.blobs or result.handoffs:
-        raise Unavailable("Unrepaired", f"{result}")
+    for result in results:
+        if not result.complete or result.registers or result.blobs or result.handoffs:
+            raise Unavailable("Unrepaired", f"{result}")
     if cluster.proxies[0].epoch.number != epoch.number:
         raise Unavailable("OldRing", "the proxy has not received the newest ring")
     for range_id in sorted({r for node in cluster.nodes for r in node.device().ranges()}):
@@ -344,6 +366,28 @@ async def _repair(cluster: SimCluster) -> None:
         }
         if len(contents) > 1:
             raise Unavailable("Unrepaired", f"replicas of range {range_id.hex()} differ")
+
+
+async def _require_pieces_in_place(cluster: SimCluster) -> None:
+    """Raise Unavailable unless each blob has intact pieces on exactly its primary devices."""
+    epoch = cluster.newest
+    policies = {policy.id: policy for policy in epoch.policies}
+    stored, expected = set(), set()
+    for member in epoch.devices:
+        for key, value in cluster.nodes[member.id].device().index.scan(b"B", b"C"):
+            blob, row = key[5:21], rows.unpack_blob(value)
+            policy = policies[row.policy]
+            primaries = epoch.primaries(epoch.partition(blob), policy.width)
+            slots = zip(primaries, layout_of_piece(policy, key[-1]).pieces, strict=False)
+            expected |= {(primary.id, blob.hex(), piece) for primary, piece in slots}
+            if not row.bad:
+                stored.add((member.id, blob.hex(), key[-1]))
+    for problem, pieces in (("lacks", expected - stored), ("still holds", stored - expected)):
+        if pieces:
+            device, name, piece = min(pieces)
+            raise Unavailable(
+                "Unrepaired", f"repaired: o{device} {problem} piece {piece} of {name}"
+            )
 
 
 def range_ballots(device: Device, range_id: bytes) -> tuple[tuple[bytes, bytes], ...]:

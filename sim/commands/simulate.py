@@ -31,6 +31,11 @@ from sim.run import Outcome, run_seed
     type=click.Choice(sorted({*MUTANTS, *PLANE_MUTANTS, *QUEUE_MUTANTS})),
     help="Disable one safety rule (mutation testing).",
 )
+@click.option(
+    "--full-repair",
+    is_flag=True,
+    help="With --seed: repair from complete tables, to replay a seed that was saved in that mode.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.option(
     "--control-plane",
@@ -63,6 +68,7 @@ def sim(
     seeds: int | None,
     first: int,
     mutant: str | None,
+    full_repair: bool,
     as_json: bool,
     plane: bool,
     queues: bool,
@@ -74,6 +80,8 @@ def sim(
     """Run a deterministic simulation of the storage cluster, the control plane or queues."""
     if plane and queues:
         raise click.UsageError("--control-plane and --queues cannot be combined")
+    if full_repair and (seed is None or plane or queues):
+        raise click.UsageError("--full-repair applies only to one storage seed: use --seed")
     broken = frozenset({mutant} if mutant else ())
     if broken - (PLANE_MUTANTS if plane else QUEUE_MUTANTS if queues else MUTANTS).keys():
         raise click.UsageError(
@@ -86,20 +94,20 @@ def sim(
         status = run(numbers, story, broken, calm=calm, nodes=nodes, log=log, as_json=as_json)
         sys.exit(status)
     if seed is not None:
-        sys.exit(run_single_seed(seed, broken, queues=queues, as_json=as_json))
+        outcome = run_quietly(seed, broken, queues=queues, full_repair=full_repair)
+        sys.exit(print_outcome(outcome, as_json=as_json))
     sys.exit(run_seeds(first, seeds or 100, broken, queues=queues, as_json=as_json))
 
 
-def run_single_seed(seed: int, broken: frozenset[str], *, queues: bool, as_json: bool) -> int:
-    """Run one seed, print its log and return the exit status."""
-    outcome = run_quietly(seed, broken, queues=queues)
+def print_outcome(outcome: Outcome, *, as_json: bool) -> int:
+    """Print the log of one seed and return the exit status."""
     if as_json:
         click.echo(json.dumps(outcome._asdict(), indent=2))
         return bool(outcome.problem)
     for line in outcome.log:
         click.echo(f"  {line}")
     click.echo(
-        f"seed {seed}: {outcome.answered} of {outcome.operations} operations completed in "
+        f"seed {outcome.seed}: {outcome.answered} of {outcome.operations} operations completed in "
         f"{outcome.virtual_s:.1f} virtual seconds"
     )
     click.echo(f"trace {outcome.trace_hash}")
@@ -142,10 +150,14 @@ def replay_command(seed: int, broken: frozenset[str]) -> str:
     return " ".join([f"ringstack sim --seed {seed}", *(f"--mutant {name}" for name in broken)])
 
 
-def run_quietly(seed: int, broken: frozenset[str], *, queues: bool = False) -> Outcome:
+def run_quietly(
+    seed: int, broken: frozenset[str], *, queues: bool = False, full_repair: bool = False
+) -> Outcome:
     """Run a seed with the logging of the simulated processes suppressed."""
     logging.getLogger("ringstack").setLevel(logging.CRITICAL + 1)
-    return queue_run.run_seed(seed, broken) if queues else run_seed(seed, broken=broken)
+    if queues:
+        return queue_run.run_seed(seed, broken)
+    return run_seed(seed, broken, full_repair=full_repair)
 
 
 def run_in_pool(

@@ -220,10 +220,13 @@ class Agent:
     """The long-running repair agent for one node's devices.
 
     Its throttle may be changed while it runs. Repair is idempotent, so any number of agents may
-    run.
+    run. `every_s` is the interval between idle passes.
     """
 
-    def __init__(self, cluster: Cluster, store: ClusterStore, node: str) -> None:
+    def __init__(
+        self, cluster: Cluster, store: ClusterStore, node: str, every_s: float = EVERY_S
+    ) -> None:
+        self._every_s = every_s
         self._cluster = cluster
         self._store = store
         self._node = node
@@ -292,7 +295,8 @@ class Agent:
     async def _wait_for_next_pass(self) -> None:
         """Wait for the next pass, briefly if the last found work or the ring changed."""
         busy = self.last_result.registers or self.last_result.blobs or self.last_result.handoffs
-        wait_s = (BUSY_EVERY_S if busy else EVERY_S) * (0.75 + 0.5 * self._cluster.env.random())
+        every_s = BUSY_EVERY_S if busy else self._every_s
+        wait_s = every_s * (0.75 + 0.5 * self._cluster.env.random())
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 await self._pass_requested.wait()

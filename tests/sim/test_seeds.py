@@ -19,7 +19,7 @@ CHUNK = 5
 SEEDS = 200
 QUICK_SEEDS = 5
 REGRESSION_SEEDS = [
-    int(line.split()[0])
+    (int(line.split()[0]), "--full-repair" in line)
     for line in (Path(__file__).parent / "seeds.txt").read_text().splitlines()
     if line and not line.startswith("#")
 ]
@@ -74,12 +74,10 @@ def test_splits_and_merges_are_invisible_to_clients(
     assert any(line.endswith(" shards") for line in outcomes[0].log)
 
 
-@pytest.mark.long
-def test_previously_failing_seeds_pass() -> None:
+@pytest.mark.parametrize(("seed", "full_repair"), REGRESSION_SEEDS)
+def test_previously_failing_seed_passes(seed: int, full_repair: bool) -> None:
     """Every seed that ever exposed a bug is kept as a regression test."""
-    for seed in REGRESSION_SEEDS:
-        outcome = run_seed(seed)
-        assert not outcome.problem, f"seed {seed}: {outcome.problem}"
+    assert run_seed(seed, full_repair=full_repair).problem == ""
 
 
 def test_every_operation_completes_without_faults() -> None:
@@ -117,6 +115,8 @@ CAUGHT_BY = {
     "locks-by-own-clock": 201,
     "no-catch-up": 1,
     "no-doubt": 5,
+    "repair-forgets-unfinished": 1,
+    "repair-trusts-old-cursor": 1,
     "series-not-kept": 13,
     "skip-sync": 6,
     "split-no-final-copy": 200,
@@ -131,6 +131,8 @@ SLOW = {
     "digest-ignores-versions",
     "hand-off-votes",
     "no-catch-up",
+    "repair-forgets-unfinished",
+    "repair-trusts-old-cursor",
     "skip-sync",
     "tombstone-early",
 }
@@ -147,4 +149,5 @@ def test_mutant_is_caught(mutant: str) -> None:
     """Each mutant violates an invariant on some seed that the correct code passes."""
     broken = frozenset({mutant})
     seeds = (CAUGHT_BY.get(mutant, 0), *range(2 * SEEDS))
-    assert any(run_seed(seed, broken).problem for seed in seeds), mutant
+    full_repair = not mutant.startswith("repair-")  # The mode in which the seed was recorded.
+    assert any(run_seed(seed, broken, full_repair=full_repair).problem for seed in seeds), mutant
