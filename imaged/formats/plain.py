@@ -6,7 +6,7 @@ image used by ploop.
 
 from __future__ import annotations
 
-from imaged.formats.finding import SECTOR, Finding, read_uint
+from imaged.formats.finding import SECTOR, VIRTUAL_BYTES_MAX, Finding, read_uint
 
 ISO_OFFSETS = (32_769, 34_817, 36_865)
 ISO_MAGIC = b"CD001"
@@ -25,7 +25,8 @@ def detect_iso(head: bytes, size: int) -> Finding | None:
         return None
     blocks = read_uint(head, ISO_VOLUME + 80, 4, little=True)
     block_bytes = read_uint(head, ISO_VOLUME + 128, 2, little=True)
-    return Finding("iso", blocks * block_bytes or size)
+    declared_bytes = blocks * block_bytes
+    return Finding("iso", declared_bytes if 0 < declared_bytes <= VIRTUAL_BYTES_MAX else size)
 
 
 def detect_partition_table(head: bytes, size: int) -> Finding | None:

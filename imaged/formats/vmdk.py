@@ -25,6 +25,8 @@ TYPES = frozenset({"monolithicsparse", "streamoptimized"})
 EXTENT = re.compile(r"^\s*(?:RW|RDONLY|NOACCESS)\b", re.IGNORECASE)
 MONOLITHIC_EXTENT = re.compile(r'^\s*RW\s+\d+\s+SPARSE\s+"([^"/\\:]*)"\s*$', re.IGNORECASE)
 GD_AT_END = (1 << 64) - 1
+# QEMU searches these sectors for a parent, regardless of the offset and length in the header.
+DESCRIPTOR_SECTOR, DESCRIPTOR_SECTORS_MIN = 1, 20
 NO_PARENT = "ffffffff"
 
 
@@ -43,10 +45,10 @@ def parse(head: bytes, size: int) -> Parser:
         )
     virtual_size = validate_virtual_size(sectors * SECTOR, problems)
     begin, length = read_uint(head, 28, 8, little=True), read_uint(head, 36, 8, little=True)
-    if not 1 <= begin <= READ_BYTES_MAX // SECTOR or not 1 <= length <= READ_BYTES_MAX // SECTOR:
+    if begin != DESCRIPTOR_SECTOR or not 1 <= length <= READ_BYTES_MAX // SECTOR:
         problems.append("its descriptor has an invalid offset or length")
         return Finding("vmdk", virtual_size, tuple(problems))
-    text = yield ReadRequest(begin * SECTOR, length * SECTOR)
+    text = yield ReadRequest(begin * SECTOR, max(length, DESCRIPTOR_SECTORS_MIN) * SECTOR)
     problems += descriptor_problems(text.partition(b"\0")[0])
     if read_uint(head, 56, 8, little=True) == GD_AT_END:
         footer = yield ReadRequest(max(0, size - 2 * SECTOR), SECTOR)
