@@ -146,6 +146,8 @@ class SegmentScanner:
         self._lost = lost
         self._sealed = sealed
         self._mark: ScannedRecord | None = None
+        # Offset of an unreadable mark that was skipped because its group ends with the file.
+        self.lost_last_mark: int | None = None
 
     def records(self, offset: int) -> Iterator[ScannedRecord]:
         """Yield records and group marks in log order.
@@ -294,7 +296,11 @@ class SegmentScanner:
         lengths_valid = lengths == (0,) or all(length >= HEADER_BYTES for length in lengths)
         end = offset + at + sum(lengths)
         is_first = at == HEADER_BYTES or end == self._file.size or self._is_record(end)
-        return offset + at if lengths_valid and is_first else None
+        if not (lengths_valid and is_first):
+            return None
+        if end == self._file.size:
+            self.lost_last_mark = offset
+        return offset + at
 
     def _skip_damaged_blob(self, offset: int) -> int | None:
         """Return the offset after a damaged blob, if a record starts exactly there.

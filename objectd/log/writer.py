@@ -447,6 +447,8 @@ class Log:
             if error.code != "DamagedLog" or file.size - end > ONE_GROUP_BYTES_MAX:
                 raise
         end = min([end, *torn])
+        if end < file.size and scanner.lost_last_mark is not None:
+            end = min(end, scanner.lost_last_mark)  # No scan could locate a part of that group.
         return None if end < group_end and _has_data_after(file, group_end) else end
 
     def scan(
