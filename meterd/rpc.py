@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import RingstackError, Unavailable
 from core.fair_lock import REQUESTER, FairLock
@@ -80,7 +81,7 @@ class RpcServer:
                 return
             kind, operation = self._operations[call.operation]
             argument = msgspec.msgpack.decode(call.body, type=kind)
-        except (KeyError, msgspec.MsgspecError) as error:
+        except (*DECODE_ERRORS, KeyError) as error:
             log.warning("rejected a malformed call: %s", error)
             connection.reply(call, wire.MALFORMED)
             return

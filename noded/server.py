@@ -14,6 +14,7 @@ import msgspec
 from blockd.agent import wire as block_wire
 from core.auth import identity_wire
 from core.backup_status import read_status
+from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import Forbidden, Refused, RingstackError, Unavailable, describe
 from core.installation import Installation, has_queues
@@ -218,7 +219,7 @@ class NodeServer:
         """
         try:
             head = service_wire.call_of(call.head)
-        except msgspec.MsgspecError:
+        except DECODE_ERRORS:
             connection.reply(call, service_wire.BAD)
             return
         caller_node = connection.peer or self._config.node

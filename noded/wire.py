@@ -11,6 +11,7 @@ from typing import Annotated, TypeVar
 import msgspec
 
 from core.data_format import UNVERSIONED
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from core.rpc.membership import Member
 from ring.goal import Throttle
@@ -152,5 +153,5 @@ def decode(body: bytes | memoryview, kind: type[T]) -> T:
     """Decode a msgpack message, raising Corrupt if it is malformed."""
     try:
         return msgspec.msgpack.decode(body, type=kind)
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadMessage", f"a message cannot be read: {error}") from None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from objectd.split_wire import Stage
-from objectd.wire import Count, Word
+from objectd.wire import Limit, Word
 
 
 class PendingCall(msgspec.Struct, array_like=True, frozen=True):
@@ -15,7 +15,7 @@ class PendingCall(msgspec.Struct, array_like=True, frozen=True):
     body is a list of `wire.ExpiredRow`. Its head is the next cursor, or empty after the last page.
     """
 
-    limit: Count
+    limit: Limit
     after: bytes = b""
     range_id: bytes = b""
     stage: Stage = 0

@@ -22,6 +22,7 @@ import xxhash
 
 from core import limits
 from core.ballot import clock_of
+from core.decoding import DECODE_ERRORS
 from core.env import Buffer, Disk, Env
 from core.errors import Bug, Corrupt
 from objectd import wire
@@ -60,6 +61,7 @@ LOW_SPACE_DIVISOR = 20
 INDEX_FREE_BYTES_MIN = 16 * limits.MIB
 SPACE_CHECK_BYTES = 2 * limits.MIB  # Bytes written between two checks of the free space.
 COMMIT_RECORDS = 2048
+_MALFORMED_ERRORS = (*DECODE_ERRORS, struct.error, OverflowError, IndexError)
 
 
 class Device(IndexedLog):
@@ -99,6 +101,9 @@ class Device(IndexedLog):
                 index.distrust()  # The next start rebuilds the index.
             # Avoid leaking files, because opening is retried for as long as the process runs.
             self.log.close()
+            if isinstance(error, _MALFORMED_ERRORS):
+                message = f"a log record has a valid checksum but invalid contents: {error!r}"
+                raise Corrupt("BadRecord", message) from error
             raise
         self.acceptor = Acceptor(max(self._stored_ceiling_us, self.state.doubt))
 

@@ -9,6 +9,7 @@ import msgspec
 
 from core.checksummed_json import with_sum, without_sum
 from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN, UNVERSIONED, check_data_format
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from core.installation import IDENTITY
 from core.real import write_durably
@@ -52,7 +53,7 @@ def read_identity(path: Path) -> DeviceIdentity:
         if check_data_format(document, str(path / IDENTITY), SHARED_FORMAT_MAX) == UNVERSIONED:
             return msgspec.json.decode(document, type=DeviceIdentity)
         stored = msgspec.json.decode(document, type=_IdentityFile)
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadIdentity", f"{path / IDENTITY} cannot be read: {error}") from None
     return DeviceIdentity(
         stored.device, stored.name, stored.installation, stored.part_power, stored.ring_seed
@@ -64,7 +65,7 @@ def device_format(path: Path) -> int:
     document = without_sum((path / IDENTITY).read_bytes(), IDENTITY)
     try:
         return check_data_format(document, str(path / IDENTITY), SHARED_FORMAT_MAX)
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadIdentity", f"{path / IDENTITY} cannot be read: {error}") from None
 
 

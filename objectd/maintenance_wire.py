@@ -11,7 +11,7 @@ from typing import Annotated
 import msgspec
 
 from core.ballot import ZERO
-from objectd.wire import Byte, Count, Id, Name, Short, Word
+from objectd.wire import Byte, Count, Id, Limit, Name, Short, Word
 
 # An ID with an optional fragment number. Empty means from the start.
 After = Annotated[bytes, msgspec.Meta(max_length=17)]
@@ -77,7 +77,7 @@ class RangesCall(msgspec.Struct, array_like=True, frozen=True):
     """
 
     after: After
-    limit: Count
+    limit: Limit
     partition: Word | None = None
     counted: bool = False
 
@@ -98,7 +98,7 @@ class BlobsCall(msgspec.Struct, array_like=True, frozen=True):
     """
 
     after: After
-    limit: Count
+    limit: Limit
     partition: Word | None = None
     policy: Short | None = None
     bad: bool = False
@@ -126,7 +126,7 @@ class PartitionBlobsCall(msgspec.Struct, array_like=True, frozen=True):
 
     policy: Short
     partitions: list[Word]
-    limit: Count
+    limit: Limit
 
 
 class PartitionsCall(msgspec.Struct, array_like=True, frozen=True):
@@ -136,7 +136,7 @@ class PartitionsCall(msgspec.Struct, array_like=True, frozen=True):
     """
 
     after: Annotated[bytes, msgspec.Meta(max_length=7)]
-    limit: Count
+    limit: Limit
 
 
 class PiecesRow(msgspec.Struct, array_like=True, frozen=True):
@@ -271,7 +271,7 @@ class DropPieces(msgspec.Struct, array_like=True, frozen=True):
 class DamagesCall(msgspec.Struct, array_like=True, frozen=True):
     """Request for a device's damaged items that have not been replaced yet."""
 
-    limit: Count
+    limit: Limit
 
 
 class ScrubCall(msgspec.Struct, array_like=True, frozen=True):

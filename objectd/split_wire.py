@@ -9,7 +9,7 @@ from typing import Annotated
 
 import msgspec
 
-from objectd.wire import ACCEPTS_MAX, RETIRED_STAGE, Count, Id, Name, ReplicaState, Word
+from objectd.wire import ACCEPTS_MAX, RETIRED_STAGE, Id, Limit, Name, ReplicaState, Word
 
 # These calls fence the range, and only an explicit FENCE may retire one.
 Stage = Annotated[int, msgspec.Meta(ge=0, lt=RETIRED_STAGE)]
@@ -46,7 +46,7 @@ class ScanCall(msgspec.Struct, array_like=True, frozen=True):
     stage: Stage
     config: Word
     after: bytes
-    limit: Count
+    limit: Limit
 
 
 class ScannedName(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -120,6 +120,7 @@ Byte = Annotated[int, msgspec.Meta(ge=0, le=0xFF)]
 Short = Annotated[int, msgspec.Meta(ge=0, le=SUMMARY_BYTES_MAX)]
 Word = Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)]
 Count = Annotated[int, msgspec.Meta(ge=0)]
+Limit = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]  # Rows per page.
 
 
 class Prepare(msgspec.Struct, array_like=True, frozen=True):
@@ -275,7 +276,7 @@ class ListCall(msgspec.Struct, array_like=True, frozen=True):
     delimiter: bytes
     marker: bytes
     end_marker: bytes
-    limit: Count
+    limit: Limit
     reverse: bool
     digest_only: bool = False
     dead: bool = False
@@ -351,7 +352,7 @@ class ExpiredCall(msgspec.Struct, array_like=True, frozen=True):
     """
 
     before_s: Count
-    limit: Count
+    limit: Limit
     after: bytes = b""
 
 

@@ -11,6 +11,7 @@ from functools import partial
 import msgspec
 
 from core.auth.issuer import Issuer
+from core.decoding import DECODE_ERRORS
 from core.errors import Forbidden, NotFound, OverQuota, Refused, RingstackError
 from core.http.message import Request, Response
 from core.rpc.queue_events import EVENTS_PATH, POST_PATH, BucketEvents, Document
@@ -58,7 +59,7 @@ class InternalApi:
                 # Not 404, which means that a destination is missing.
                 return _error(501, "NoSuchRoute", f"There is no internal route {request.path}.")
             return _json(200, await self._routes[request.path](request, body))
-        except msgspec.DecodeError as error:
+        except DECODE_ERRORS as error:
             return _error(400, "BadRequest", str(error))
         except RingstackError as error:
             status = next((status for kind, status in _STATUSES if isinstance(error, kind)), 503)

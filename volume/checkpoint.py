@@ -20,6 +20,7 @@ import numpy as np
 import xxhash
 from numpy.typing import NDArray
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from volume.entry import Entry, decode_footer
 from volume.state import CheckpointPart
@@ -108,7 +109,7 @@ def decode_root(tail: bytes | memoryview) -> Root:
     raw = _verified(tail, BASE)
     try:
         return _decoder.decode(raw)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except DECODE_ERRORS as error:
         raise _corrupt(f"cannot be decoded: {error}") from None
 
 

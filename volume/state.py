@@ -13,6 +13,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, Corrupt, NotFound
 from volume.branch import BranchRow
 from volume.contract import Overtaken, SnapshotInfo, VolumeInfo
@@ -194,7 +195,7 @@ def decode_state(raw: bytes | memoryview) -> VolumeState:
     """Decode and validate a state, or raise Corrupt("BadState")."""
     try:
         state = _decoder.decode(raw)
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadState", f"cannot decode the state of a volume: {error}") from None
     firsts = [row.first for row in state.rows]
     has_local_branch = any(row.volume == state.id for row in state.rows)

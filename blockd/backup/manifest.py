@@ -10,6 +10,7 @@ import hashlib
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 
 CHUNK_BYTES = 4 << 20
@@ -64,7 +65,7 @@ def decode(data: bytes, digest: str | None) -> Manifest:
         raise Corrupt("BadManifest", "the backup's manifest does not match its digest")
     try:
         manifest = msgspec.json.decode(data, type=Manifest)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except DECODE_ERRORS:
         raise Corrupt("BadManifest", "the backup's manifest cannot be read") from None
     chunk_count = -(-manifest.size // manifest.chunk_bytes) if manifest.chunk_bytes > 0 else 0
     is_valid = (

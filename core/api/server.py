@@ -97,16 +97,24 @@ class ApiConnection(Connection):
             self._arm(limits.HEADER_TIMEOUT_S)
             data = ascii_request_line(data)
         before = 0 if content is None else content.total_bytes
-        self._protocol.data_received(data)
+        try:
+            self._protocol.data_received(data)
+        except IndexError:  # aiohttp's URL parser raises this for a target such as `a://[]@`.
+            self._reject(400, "the request target is not a valid URL")
         if self._upgraded or (content is not None and content.total_bytes > before):
             self._buffered_bytes = 0
         else:
             self._buffered_bytes += len(data)
         if self._buffered_bytes > OVERHEAD_BYTES_MAX:
-            if not self.busy:
-                self._transport.write(raw_error_response(431, "the request headers are too large"))
-            self.close()
+            self._reject(431, "the request headers are too large")
         self._pass_body()
+
+    def _reject(self, status: int, message: str) -> None:
+        """Close the connection, with an error response unless another response is due."""
+        assert self._transport is not None
+        if not self.busy and not self._closing:
+            self._transport.write(raw_error_response(status, message))
+        self.close()
 
     def eof_received(self) -> bool:
         """Handle a half-close, still responding to any complete request.

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, Corrupt, NotFound, Refused
 
 NODE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}\Z")
@@ -202,6 +203,6 @@ def decode_signed(data: bytes | memoryview) -> Signed:
         document = msgspec.json.decode(data, type=_Document)
         for member in document.roster.members:
             check_member(member)
-    except (msgspec.MsgspecError, Refused) as error:
+    except (*DECODE_ERRORS, Refused) as error:
         raise Corrupt("CorruptRoster", f"the membership list is corrupt: {error}") from None
     return Signed(document.roster, document.signature)

@@ -6,9 +6,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 
-import msgspec
-
 from core import limits
+from core.decoding import DECODE_ERRORS
 from core.errors import RingstackError
 from core.rpc import queue_wire as wire
 from core.rpc.frame import Frame
@@ -44,7 +43,7 @@ class QueueCalls:
                 connection.reply(frame, wire.NOT_SERVED)
             else:
                 self._start_call(connection, frame, wire.decode_call(frame.head))
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             log.warning("rejected a malformed call: %s", error)
             connection.reply(frame, wire.NOT_SERVED)
 

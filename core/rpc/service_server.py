@@ -14,6 +14,7 @@ import msgspec
 from core import limits
 from core.auth.identity import Identity
 from core.auth.service_token import daemon_of
+from core.decoding import DECODE_ERRORS
 from core.errors import RingstackError
 from core.http.message import Request, Response
 from core.http.server import Handler
@@ -55,7 +56,7 @@ class ServiceCalls:
                 self._reply(connection, frame, head.node, wire.ReplyHead(200), body)
                 return
             request = request_of(head, bytes(frame.body))
-        except (msgspec.MsgspecError, ValueError) as error:
+        except (*DECODE_ERRORS, ValueError) as error:
             log.warning("rejected a malformed call: %s", error)
             connection.reply(frame, wire.BAD)
             return

@@ -15,6 +15,7 @@ import msgspec
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 
 SERVER, DISK, INTERFACE = "server", "disk", "interface"
@@ -106,5 +107,5 @@ def read(raw: bytes) -> tuple[Batch, bytes]:
 def _decoded(raw: bytes, kind: type[Any]) -> Any:
     try:
         return msgspec.msgpack.decode(raw, type=kind)
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadBatch", f"the batch cannot be decoded: {error}") from None

@@ -138,11 +138,19 @@ def decode(data: bytes | memoryview, name: str) -> Entry:
         raise Unavailable(
             "NewerEntry", f"{name} was written by a newer release: reinstall that release"
         )
-    columns = memoryview(zlib.decompress(body[HEADER.size :]))
+    inconsistent = Corrupt("BadEntry", f"the columns of {name} do not match its header")
+    try:
+        columns = memoryview(zlib.decompress(body[HEADER.size :]))
+    except zlib.error:
+        raise inconsistent from None
     ends = (KEY_BYTES * (deleted_count + metrics), METRIC_BYTES * metrics, POINT_BYTES * points)
+    if len(columns) != sum(ends):
+        raise inconsistent
     keys = [bytes(columns[at : at + KEY_BYTES]) for at in range(0, ends[0], KEY_BYTES)]
     numbers = columns[ends[0] :]
     retentions, counts = _halves(numbers[: ends[1]])
+    if sum(counts.cast("q")) != points or min(counts.cast("q"), default=0) < 0:
+        raise inconsistent
     timestamps, values = _halves(numbers[ends[1] : ends[1] + ends[2]])
     written = _split_by_metric(
         keys[deleted_count:], retentions.cast("q"), counts.cast("q"), timestamps, values

@@ -13,6 +13,7 @@ import msgspec
 import xxhash
 from msgspec.structs import replace
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 
 VERSION: Final = 1
@@ -142,7 +143,7 @@ def decode(data: bytes | memoryview) -> Manifest:
         raise Corrupt("BadManifest", "the point store manifest is damaged")
     try:
         manifest = msgspec.msgpack.decode(body, type=Manifest)
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadManifest", f"the point store manifest cannot be read: {error}") from None
     if manifest.version != VERSION:
         raise Corrupt("BadManifest", "the point store manifest was written by a newer release")

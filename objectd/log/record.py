@@ -16,6 +16,7 @@ import msgspec
 import xxhash
 
 from core.checksum import sums_match
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from objectd.wire import BLOB_ID_BYTES, digest_of
 
@@ -142,7 +143,7 @@ def is_register_head(head: bytes) -> bool:
     """Return True if `head` decodes as a register head."""
     try:
         decode_register_head(head)
-    except msgspec.MsgspecError:
+    except DECODE_ERRORS:
         return False
     return True
 

@@ -15,6 +15,7 @@ from collections.abc import Callable
 import msgspec
 
 from core.ballot import ZERO
+from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import Corrupt
 from core.rpc.frame import Frame
@@ -117,7 +118,7 @@ class ObjectServer:
                 connection.reply(call, wire.FAILED)
                 return
             self._run_operation(operation, device, connection, call)
-        except (msgspec.DecodeError, msgspec.ValidationError) as error:
+        except DECODE_ERRORS as error:
             log.warning("rejected a malformed call: %s", error)
             connection.reply(call, wire.BAD)
 

@@ -11,6 +11,7 @@ import struct
 import cramjam
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import Corrupt, Unavailable
 from proxy.encryption.chunks import SALT_BYTES
@@ -92,5 +93,5 @@ class Codec:
 def _decode_checked(plain: bytes) -> Entry:
     try:
         return _decode(plain)
-    except msgspec.DecodeError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadEntry", f"an object of a queue log is malformed: {error}") from None
