@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import gzip
 import hashlib
 import hmac
 import io
@@ -26,6 +27,7 @@ import msgspec
 import pyrage
 
 from core.data_format import DATA_FORMAT
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt, Refused, Unavailable
 
 ARCHIVE_FORMAT = 1
@@ -34,6 +36,9 @@ MANIFEST_BYTES_MAX = 64 << 20
 SIGNATURE_CONTEXT = b"ringstack backup manifest\x00"
 # The members of an archive: the data directory, the database, and the TLS files from elsewhere.
 DATA, DATABASE, CERTIFICATE, CERTIFICATE_KEY = "data", "database.sqlite", "tls.crt", "tls.key"
+# `tarfile` raises ValueError for malformed extended headers.
+_FORMAT_ERRORS = (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError, ValueError)
+_PATH_ERRNOS = frozenset({errno.EEXIST, errno.ENOTDIR, errno.ENAMETOOLONG})
 
 
 class FileEntry(msgspec.Struct, frozen=True):
@@ -116,13 +121,13 @@ def extract(archive: Path, key: str, directory: Path) -> Manifest:
         Corrupt: The archive is damaged, truncated or forged.
         Unavailable: The disk of `directory` is full.
     """
-    with _decrypted(archive, key, directory) as plaintext:
+    with _decrypted(archive, key, directory) as plaintext, gzip.open(plaintext) as stream:
         try:
-            with tarfile.open(fileobj=plaintext, mode="r|gz") as tar:
-                manifest = _read_manifest(tar, key, archive.name)
+            manifest = _read_manifest(stream, key, archive.name)
+            with tarfile.open(fileobj=stream, mode="r|") as tar:
                 for name, entry in manifest.files.items():
                     _extract_file(_next_member(tar, name, entry.size_bytes), directory, name, entry)
-        except (tarfile.TarError, zlib.error, EOFError, msgspec.MsgspecError) as error:
+        except (*_FORMAT_ERRORS, *DECODE_ERRORS) as error:
             raise Corrupt(
                 "BadArchive", f"{archive.name} is not a valid backup ({error}): use another archive"
             ) from None
@@ -156,9 +161,9 @@ def _decrypted(archive: Path, key: str, directory: Path) -> Iterator[IO[bytes]]:
         yield plaintext
 
 
-def _read_manifest(tar: tarfile.TarFile, key: str, source: str) -> Manifest:
-    document = _next_member(tar, MANIFEST, MANIFEST_BYTES_MAX).read()
-    if not hmac.compare_digest(_next_member(tar, SIGNATURE, 64).read(), sign(document, key)):
+def _read_manifest(stream: gzip.GzipFile, key: str, source: str) -> Manifest:
+    document = _read_unverified(stream, MANIFEST, MANIFEST_BYTES_MAX)
+    if not hmac.compare_digest(_read_unverified(stream, SIGNATURE, 64), sign(document, key)):
         raise Corrupt(
             "ForgedArchive",
             f"{source} was not signed with this recovery key, so the cloud did not create it: "
@@ -173,6 +178,19 @@ def _read_manifest(tar: tarfile.TarFile, key: str, source: str) -> Manifest:
             f"{DATA_FORMAT}: install the release that created the archive",
         )
     return msgspec.json.decode(document, type=Manifest)
+
+
+def _read_unverified(stream: gzip.GzipFile, name: str, bytes_max: int) -> bytes:
+    """Return the contents of a member that may be forged, and reject extended headers.
+
+    `TarFile` would read an extended header of any size into memory.
+    """
+    member = tarfile.TarInfo.frombuf(stream.read(tarfile.BLOCKSIZE), "utf-8", "replace")
+    if (member.type, member.name) != (tarfile.REGTYPE, name) or not 0 <= member.size <= bytes_max:
+        raise tarfile.ReadError(f"{name!r} is missing")
+    contents = stream.read(member.size)
+    stream.read(-member.size % tarfile.BLOCKSIZE)
+    return contents
 
 
 def _next_member(tar: tarfile.TarFile, name: str, bytes_max: int) -> IO[bytes]:
@@ -190,9 +208,14 @@ def _extract_file(contents: IO[bytes], directory: Path, name: str, entry: FileEn
     if not {"", ".", ".."}.isdisjoint(name.split("/")):
         raise tarfile.ReadError(f"{name!r} is not a relative path")
     path = directory / name
-    path.parent.mkdir(parents=True, exist_ok=True)
-    with path.open("xb") as file:
-        shutil.copyfileobj(contents, file)
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with path.open("xb") as file:
+            shutil.copyfileobj(contents, file)
+    except OSError as error:
+        if error.errno not in _PATH_ERRNOS:
+            raise
+        raise tarfile.ReadError(f"{name!r} cannot be created: {error.strerror}") from None
     if _describe(path).sha256 != entry.sha256:
         raise tarfile.ReadError(f"{name!r} differs from the manifest")
     path.chmod(entry.mode & 0o777 | 0o600)
