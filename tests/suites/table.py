@@ -114,7 +114,7 @@ SUITES = {
     "fuzz": Suite(
         "Hostile or damaged bytes crash no parser",
         "fuzz/*",
-        "volume/ blockd/ imaged/ queued/",
+        "volume/ blockd/ imaged/ queued/ meterd/ sim/",
     ),
     "performance": Suite(
         "One project cannot stall another, and the benchmarks run",
