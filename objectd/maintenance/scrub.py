@@ -150,9 +150,8 @@ class Scrub:
         """Verify a segment, starting at the current position."""
         device, position = self._device, self._position
         while True:
-            scan = device.log.walk_verified(segment, position.offset)
             try:
-                await self._verify_scan(scan)
+                await self._verify_scan(device.log.walk_verified(segment, position.offset))
                 return
             except Corrupt as error:
                 if segment not in device.log.segments:
