@@ -468,6 +468,7 @@ class Device(IndexedLog):
         contents are now unknown. A restart recovers it from the last commit.
         """
         if self._broken:
+            self.index_incomplete = True
             return self.log.failed
         self._applied = (scanned.position.segment, scanned.position.offset)
         try:

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import TypeVar
+
+from core.errors import Corrupt
 from core.limits import MIB
 from core.rpc.frame import Frame
+from core.rpc.link import ReplySink
 from objectd import change_wire, maintenance_wire, wire
 from objectd.device import FULL_RESERVE_BYTES, Device
+from objectd.index.interface import BAD_ROW
 from objectd.index.rows import RegisterRow
+
+Sink = TypeVar("Sink", bound=ReplySink)
 
 SMALL_RECORD_BYTES = 512
 CHANGED_RECORD_BYTES = 4096
@@ -27,6 +35,23 @@ _VOTES = frozenset(
         wire.COUNTERS,
     }
 )
+
+
+def run_call(
+    handler: Callable[[Device, Sink, Frame], None], device: Device, connection: Sink, call: Frame
+) -> None:
+    """Run a call on a device, and fail it if the index is damaged.
+
+    A call that resumes after a write must also use this function. An exception in the write's
+    callback would keep the other records of its group out of the index.
+    """
+    try:
+        handler(device, connection, call)
+    except Corrupt as error:
+        if error.code != BAD_ROW:
+            raise
+        device.on_index_corrupt(error)
+        connection.reply(call, wire.FAILED)
 
 
 def reserve_bytes(message: wire.Accept, size: int, old: RegisterRow | None) -> int:

@@ -67,9 +67,7 @@ class RangeCalls:
         message: wire.ListCall | change_wire.PendingCall,
     ) -> bool:
         """Return True if the call's stage is durable. Otherwise write it, and repeat the call."""
-        retry = resume_after_write(
-            connection, call, lambda: self.operations[call.operation](device, connection, call)
-        )
+        retry = resume_after_write(self.operations[call.operation], device, connection, call)
         return self._registers.has_reached(device, message.range_id, message.stage, 0, retry)
 
     async def _continue_list(

@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 import logging
 from collections.abc import Callable
+from functools import partial
 
 from core.ballot import ZERO, clock_of, config_of, pack_ballot, stage_of
 from core.env import Buffer
@@ -22,8 +23,10 @@ from objectd.index.rows import RegisterRow
 from objectd.log import record as records
 from objectd.reclaim import Done
 from objectd.rpc.admission import (
+    Sink,
     allowed_below_floor,
     reserve_bytes,
+    run_call,
 )
 from objectd.rpc.blobs import Spawn, status_of
 from objectd.rpc.register_replies import (
@@ -71,15 +74,22 @@ class RegisterCalls:
             wire.FENCE: self._fence,
         }
 
-    def _defer(self, device: Device, key: bytes, retry: Callable[[], None]) -> bool:
-        """Queue `retry` behind this register's in-flight accept, if any.
+    def _defer(
+        self,
+        device: Device,
+        key: bytes,
+        handler: Callable[[Device, Sink, Frame], None],
+        connection: Sink,
+        call: Frame,
+    ) -> bool:
+        """Queue a call behind this register's in-flight accept, if any.
 
         Return True if it was queued.
         """
         waiting = self._writing.get((device.identity.device, key))
         if waiting is None:
             return False
-        waiting.append(retry)
+        waiting.append(partial(run_call, handler, device, connection, call))
         return True
 
     def reject_stale(
@@ -97,7 +107,7 @@ class RegisterCalls:
     def _prepare(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_prepare(call.head)
         key = rows.register_key(message.range_id, message.name)
-        if self._defer(device, key, lambda: self._prepare(device, connection, call)):
+        if self._defer(device, key, self._prepare, connection, call):
             return
         ballot = message.ballot
         if self._ring.reject_misplaced(connection, call, message.range_id, config_of(ballot)):
@@ -144,7 +154,7 @@ class RegisterCalls:
         end = rows.register_key(range_id, message.end)
         for number, key in self._writing:
             if number == device.identity.device and start <= key < end:
-                self._defer(device, key, lambda: self._prepare_series(device, connection, call))
+                self._defer(device, key, self._prepare_series, connection, call)
                 return
         if self._ring.reject_misplaced(connection, call, range_id, config_of(ballot)):
             return
@@ -182,7 +192,7 @@ class RegisterCalls:
         """
 
         def retry() -> None:
-            self.operations[call.operation](device, connection, call)
+            run_call(self.operations[call.operation], device, connection, call)
 
         def failed() -> None:
             connection.reply(call, wire.FAILED)
@@ -255,9 +265,7 @@ class RegisterCalls:
             return
         # Without the fence, a proposer at an older stage would be refused forever, and never learn
         # that its container record is outdated.
-        resume = resume_after_write(
-            connection, call, lambda: self._accept_all(device, connection, call)
-        )
+        resume = resume_after_write(self._accept_all, device, connection, call)
         if not self.has_reached(device, range_id, stage, 0, resume):
             return
         combined = _CombinedReply(connection, len(heads))
@@ -269,7 +277,7 @@ class RegisterCalls:
     def _accept(self, device: Device, connection: ReplySink, call: Frame) -> None:
         message = wire.decode_accept(call.head)
         key = rows.register_key(message.range_id, message.name)
-        if self._defer(device, key, lambda: self._accept(device, connection, call)):
+        if self._defer(device, key, self._accept, connection, call):
             return
         if not message.chosen and self._ring.reject_misplaced(
             connection, call, message.range_id, config_of(message.ballot)
@@ -340,7 +348,7 @@ class RegisterCalls:
     def _read(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_read(call.head)
         key = rows.register_key(message.range_id, message.name)
-        if self._defer(device, key, lambda: self._read(device, connection, call)):
+        if self._defer(device, key, self._read, connection, call):
             return
         if self._ring.reject_misplaced(connection, call, message.range_id, message.config):
             return
@@ -459,8 +467,11 @@ class RegisterCalls:
         device.write(records.FENCE, range_id, stage.to_bytes(4, "big"), (), written)
 
 
-def resume_after_write(connection: ReplySink, call: Frame, retry: Callable[[], None]) -> Done:
+def resume_after_write(
+    handler: Callable[[Device, Sink, Frame], None], device: Device, connection: Sink, call: Frame
+) -> Done:
     """Return a write's callback, which retries a call or, after an error, fails it."""
+    retry = partial(run_call, handler, device, connection, call)
     return lambda error: retry() if error is None else connection.reply(call, wire.FAILED)
 
 

@@ -139,6 +139,9 @@ class RingCalls:
             await _purge_partitions(device, _newly_joined_partitions(device, epoch))
             async with asyncio.timeout(WRITE_TIMEOUT_S):
                 await device.env.offload(lambda: device.adopt_ring(epoch))
+        except Corrupt as error:
+            device.on_index_corrupt(error)
+            return False
         except OSError as error:  # This includes TimeoutError.
             mark_failed(device, error)
             return False
@@ -258,6 +261,9 @@ class RingCalls:
     ) -> None:
         try:
             await purge_partition(device, partition)
+        except Corrupt as error:
+            device.on_index_corrupt(error)
+            connection.reply(call, wire.FAILED)
         except OSError as error:
             log.error("%s cannot delete partition %d: %s", device.identity.name, partition, error)
             connection.reply(call, wire.FAILED)

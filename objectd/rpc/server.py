@@ -17,18 +17,14 @@ import msgspec
 from core.ballot import ZERO
 from core.decoding import DECODE_ERRORS
 from core.env import Env
-from core.errors import Corrupt
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, ServerConnection
 from core.rpc.mtls import Trust
 from objectd import maintenance_wire, wire
 from objectd.device import Device
-from objectd.index.interface import BAD_ROW
 from objectd.placement import Placement
 from objectd.rpc import inventory
-from objectd.rpc.admission import (
-    may_lack_state,
-)
+from objectd.rpc.admission import may_lack_state, run_call
 from objectd.rpc.blobs import BlobCalls, status_of
 from objectd.rpc.ranges import RangeCalls
 from objectd.rpc.reclaim import ReclaimCalls
@@ -117,23 +113,10 @@ class ObjectServer:
             if device is None or may_lack_state(device, call):
                 connection.reply(call, wire.FAILED)
                 return
-            self._run_operation(operation, device, connection, call)
+            run_call(operation, device, connection, call)
         except DECODE_ERRORS as error:
             log.warning("rejected a malformed call: %s", error)
             connection.reply(call, wire.BAD)
-
-    @staticmethod
-    def _run_operation(
-        operation: Operation, device: Device, connection: ServerConnection, call: Frame
-    ) -> None:
-        """Run a call on a device, and fail it if the index is damaged."""
-        try:
-            operation(device, connection, call)
-        except Corrupt as error:
-            if error.code != BAD_ROW:
-                raise
-            device.on_index_corrupt(error)
-            connection.reply(call, wire.FAILED)
 
     @staticmethod
     def _share_counters(device: Device, connection: ServerConnection, call: Frame) -> None:

@@ -48,16 +48,11 @@ class SplitCalls:
     ) -> bool:
         """Return True once the range is durably fenced at exactly the caller's stage."""
         range_id, stage = message.range_id, message.stage
-
-        def retry() -> None:
-            self.operations[call.operation](device, connection, call)
-
+        resume = resume_after_write(self.operations[call.operation], device, connection, call)
         return (
             not self._ring.reject_misplaced(connection, call, range_id, message.config)
             and not self._registers.reject_stale(device, connection, call, range_id, stage)
-            and self._registers.has_reached(
-                device, range_id, stage, generation, resume_after_write(connection, call, retry)
-            )
+            and self._registers.has_reached(device, range_id, stage, generation, resume)
         )
 
     def _scan(self, device: Device, connection: ServerConnection, call: Frame) -> None:
