@@ -25,7 +25,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # After `sudo make`, return the virtual environment to the clone's owner, who then needs no sudo.
 HAND_OVER = [ -O . ] || [ "$$(id -u)" != 0 ] || chown -hR --reference=. $(VENV)
 
-.PHONY: help setup dev guests install uninstall packages up test smoke long stale results fmt lint types imports tidy quick sim databases api system bench pictures gallery docs clean
+.PHONY: help setup dev guests install uninstall packages up test smoke long stale results fmt lint types imports tidy quick sim coverage databases api system bench pictures gallery docs clean
 
 help: ## List the targets
 	@awk -F':.*## ' '/^[a-z]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -101,6 +101,9 @@ quick: $(DEV_STAMP) ## Run the tests that start no daemons (under two minutes)
 
 sim: $(RUN_STAMP) ## Run the deterministic simulation: make sim N=500, or SEED=7
 	@$(BIN)/ringstack sim $(if $(SEED),--seed $(SEED),--seeds $(or $(N),200))
+
+coverage: $(DEV_STAMP) ## List the storage code that no simulation or fault test executes
+	@$(BIN)/python -m tests.sim.recovery_coverage $(ADD)
 
 databases: $(DEV_STAMP) ## Run the unit tests on SQLite and on PostgreSQL
 	@RINGSTACK_ALL_DATABASES=1 $(BIN)/python -m pytest -n 2 -q tests/unit

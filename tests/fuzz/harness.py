@@ -7,11 +7,12 @@ import logging
 from pathlib import Path
 from typing import Protocol, cast
 
-# The modules and packages that guide each target's fuzzer with their coverage.
+# The prefixes of the modules that guide each target's fuzzer with their coverage.
 TARGETS = {
     "backup_archive": ("noded.backup.archive", "blockd.backup.manifest", "tarfile"),
     "chunked_body": ("proxy.s3.chunked",),
-    "device_log": ("objectd",),
+    # The search for a flipped bit would be too slow with instrumentation.
+    "device_log": ("objectd.log.segment_", "objectd.log.writer", "objectd.device", "objectd.index"),
     "http_server": ("core.http", "core.api.server", "aiohttp.web_protocol"),
     "image_header": ("imaged.formats",),
     "nbd": ("blockd.nbd",),

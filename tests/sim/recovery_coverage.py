@@ -1,0 +1,86 @@
+"""The lines of the storage packages that no simulation or fault test executes: `make coverage`.
+
+Arguments name tests whose coverage is added to the previous measurement.
+"""
+
+from __future__ import annotations
+
+import ast
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import coverage
+
+ROOT = Path(__file__).parents[2]
+PACKAGES = ("objectd", "store", "volume")
+EXEMPTION = "# Not covered:"  # On the `except` line or the next one, and followed by a reason.
+# The arguments of concurrent pytest processes. Code that only a mutant reaches does not count.
+RUNS = (
+    ["tests/sim", "--ignore=tests/sim/test_plane.py", "-k", "not test_mutant_"],
+    ["tests/sim/test_outages.py", "-m", "long"],
+    [
+        *(f"tests/unit/proxy_{name}" for name in ("rebalance", "repair", "store", "sweep")),
+        *("tests/unit/objectd", "tests/unit/volume", "tests/model/test_torn_log.py", "tests/fuzz"),
+    ],
+)
+
+
+def measure(directory: Path, *runs: list[str]) -> None:
+    """Run tests, which must pass, and add their coverage to the data in `directory`."""
+    command = [sys.executable, "-m", "coverage", "run", "--parallel-mode"]
+    command += [f"--source={','.join(PACKAGES)}", f"--data-file={directory}/data"]
+    with tempfile.TemporaryDirectory() as scratch:
+        processes = [
+            subprocess.Popen(
+                [*command, "-m", "pytest", "-q", f"--basetemp={scratch}/{number}", *arguments],
+                cwd=ROOT,
+                env={**os.environ, "CI": "1"},  # Hypothesis then uses fixed examples.
+            )
+            for number, arguments in enumerate(runs)
+        ]
+        statuses = [process.wait() for process in processes]
+    assert not any(statuses), "a measured test has failed"
+
+
+def unexecuted_handlers(source: str, missing: set[int]) -> Iterator[int]:
+    """Yield the line of each `except` clause that has neither run nor an exemption."""
+    lines = source.splitlines()
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.ExceptHandler) and node.body[0].lineno in missing:
+            clause = lines[node.lineno - 1 : node.lineno + 1]
+            if not any(line.partition(EXEMPTION)[2].strip() for line in clause):
+                yield node.lineno
+
+
+def report(directory: Path) -> list[str]:
+    """Print the unexecuted lines, and return the locations of the unexecuted handlers."""
+    data = coverage.Coverage(data_file=directory / "data")
+    data.load()
+    data.combine()
+    data.save()
+    handlers = []
+    for package in PACKAGES:
+        paths = sorted((ROOT / package).rglob("*.py"))
+        data.report(list(map(str, paths)), show_missing=True, skip_covered=True, precision=1)
+        for path in paths:
+            lines = unexecuted_handlers(path.read_text(), set(data.analysis2(str(path))[3]))
+            handlers += [f"{path.relative_to(ROOT)}:{line}" for line in sorted(lines)]
+    return handlers
+
+
+def main(arguments: list[str]) -> None:
+    directory = ROOT / "build" / "coverage"
+    if not arguments and directory.exists():
+        shutil.rmtree(directory)
+    measure(directory, *([arguments] if arguments else RUNS))
+    if handlers := report(directory):
+        sys.exit("\n".join(["No test executes these exception handlers:", *handlers]))
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])
