@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from objectd.maintenance_wire import IdOrEmpty
 from objectd.split_wire import Stage
 from objectd.wire import Limit, Word
 
@@ -17,7 +18,7 @@ class PendingCall(msgspec.Struct, array_like=True, frozen=True):
 
     limit: Limit
     after: bytes = b""
-    range_id: bytes = b""
+    range_id: IdOrEmpty = b""
     stage: Stage = 0
     config: Word = 0
 

@@ -15,6 +15,7 @@ from objectd.wire import Byte, Count, Id, Limit, Name, Short, Word
 
 # An ID with an optional fragment number. Empty means from the start.
 After = Annotated[bytes, msgspec.Meta(max_length=17)]
+IdOrEmpty = Annotated[bytes, msgspec.Meta(max_length=16)]
 
 INDEX = -1  # Stands for the tallies of index ranges where a policy ID is expected.
 # Partition numbers by policy ID or INDEX.
@@ -33,7 +34,7 @@ class Floor(msgspec.Struct, array_like=True, frozen=True):
     range_id: Id
     config: Word
     floor: Id
-    common_floor: bytes = b""
+    common_floor: IdOrEmpty = b""
 
 
 class TombstonesCall(msgspec.Struct, array_like=True, frozen=True):
@@ -66,7 +67,7 @@ class RowsCall(msgspec.Struct, array_like=True, frozen=True):
     range_id: Id
     config: Word
     rows: list[tuple[Name, Id]]
-    floor: bytes = b""
+    floor: IdOrEmpty = b""
 
 
 class RangesCall(msgspec.Struct, array_like=True, frozen=True):
@@ -322,7 +323,7 @@ class Relearned(msgspec.Struct, array_like=True, frozen=True):
     """
 
     doubt: Count
-    range_id: bytes = b""
+    range_id: IdOrEmpty = b""
     names: list[tuple[bytes, bytes]] = []
 
 
