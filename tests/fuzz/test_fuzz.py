@@ -28,6 +28,15 @@ def test_saved_crash_passes_the_checks(path: Path) -> None:
     execute(load(path.parent.name), path.read_bytes())
 
 
+def test_log_object_with_any_byte_changed_or_cut_passes_the_checks() -> None:
+    target = load("volume_log")
+    for seed in target.seeds():
+        for offset in range(1, len(seed)):
+            for byte in (b"\0", b"\xff"):
+                execute(target, seed[:offset] + byte + seed[offset + 1 :])
+            execute(target, seed[:offset])
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("name", TARGETS)
 def test_fuzzer_finds_no_crash(name: str, tmp_path: Path) -> None:

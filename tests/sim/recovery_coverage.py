@@ -26,6 +26,7 @@ RUNS = (
     [
         *(f"tests/unit/proxy_{name}" for name in ("rebalance", "repair", "store", "sweep")),
         *("tests/unit/objectd", "tests/unit/volume", "tests/model/test_torn_log.py", "tests/fuzz"),
+        *("tests/contract/test_index.py", "tests/property/test_keyed_lock.py"),
     ],
 )
 

@@ -51,7 +51,8 @@ def check(mode: int, data: bytes) -> bool:
     pieces = run(lambda _: _serve(server_type, split(data, mode >> 1)))
     # A malformed request discards the requests that are still queued, so one list may be shorter.
     assert whole[: len(pieces)] == pieces[: len(whole)], "the requests depend on the packet sizes"
-    for request, body in zip(max(whole, pieces, key=len), _reference_bodies(data), strict=False):
+    requests = max(whole, pieces, key=len)
+    for request, body in zip(requests, _reference_bodies(data), strict=False):
         assert request.body in {None, body}, "h11 finds another end of the request"
     return bool(whole) and whole == pieces
 

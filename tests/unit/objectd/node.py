@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
@@ -138,8 +139,8 @@ class Node:
         raise AssertionError("those bytes are not on the disk")
 
 
-def on_node(scenario, index=None):
-    async def main(world: World):
+def on_node(scenario: Callable[[Node], Awaitable[Any]], index: Index | None = None) -> Any:
+    async def main(world: World) -> Any:
         return await scenario(await Node(world, index).start())
 
     return run(main)

@@ -80,8 +80,8 @@ class DecayingIndex(MemoryIndex):
 
 @pytest.fixture(autouse=True)
 def _scans_take_several_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listing, "SKIPS_MAX", 2)
-    monkeypatch.setattr(hidden_counts, "SCAN_ROWS", 2)
+    monkeypatch.setattr(listing.Pager.step, "__defaults__", (2,))
+    monkeypatch.setattr(hidden_counts.HiddenCounts.step, "__defaults__", (2,))
     monkeypatch.setattr(ring_calls, "is_member", lambda *_: False)  # Permits DROP_RANGES.
 
 
@@ -262,5 +262,57 @@ def test_index_damage_on_one_device_does_not_block_a_ring_change() -> None:
         node.index.reads_left = 0
         assert await status_of(node, (wire.PUSH_RING, None, encode_epoch(epoch))) == wire.OK
         assert (node.index.distrusted, node.server.devices) == (True, {})
+
+    run(main)
+
+
+VOTES: list[Call] = [
+    WRITES["prepare"],
+    WRITES["series"],
+    (wire.READ, wire.Read(RANGE, b"name", 0, wire.WANT_ALL, 0), b""),
+    (wire.LIST, wire.ListCall(RANGE, 0, 0, b"", b"", b"", b"", 9, reverse=False), b""),
+    (wire.STATS, wire.StatsCall([RANGE], [0]), b""),
+    (wire.PENDING_CHANGES, (9, b"", RANGE, 0, 0), b""),
+]
+
+
+def test_device_in_doubt_rejects_every_vote() -> None:
+    async def main(world: World) -> None:
+        node = await filled_node(world)
+        node.device.begin_doubt()
+        assert {await status_of(node, call) for call in VOTES} == {wire.FAILED}
+
+    run(main)
+
+
+def test_calls_for_an_older_ring_write_nothing() -> None:
+    async def main(world: World) -> None:
+        node = await filled_node(world)
+        node.saved_epoch = build(DRAFT, None).epoch  # Its ranges have config 1.
+        await node.restart()
+        calls = [
+            *VOTES,
+            WRITES["accept"],
+            WRITES["accept-all"],
+            (wire.FENCE, (RANGE, 1, 0), b""),
+            (wire.FLOOR, (RANGE, 0, ballot(5)), b""),
+            (wire.RECLAIM, (RANGE, 0, [(b"a", ballot(1))]), b""),
+            (wire.DROP_PIECES, ([(BLOB, 0)],), b""),
+        ]
+        position = node.device.log.position
+        assert {await status_of(node, call) for call in calls} == {wire.OLD_RING}
+        assert await status_of(node, (wire.DROP_RANGES, (PARTITION, 2), b"")) == wire.NEW_RING
+        assert node.device.log.position == position
+
+    run(main)
+
+
+def test_series_is_not_promised_below_a_floor_or_a_fence() -> None:
+    async def main(world: World) -> None:
+        node = await filled_node(world)
+        await node.call(wire.FLOOR, (RANGE, ANY, ballot(10)))
+        assert await status_of(node, WRITES["series"]) == wire.REFUSED
+        await node.call(wire.FENCE, (RANGE, 1, ANY))
+        assert await status_of(node, WRITES["series"]) == wire.STALE
 
     run(main)

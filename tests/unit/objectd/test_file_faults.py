@@ -17,11 +17,15 @@ from core.errors import Corrupt
 from core.installation import Installation
 from core.real import RealEnv
 from objectd import identity, main
+from objectd.device import Device
 from objectd.index import lmdb as lmdb_index
 from objectd.index.lmdb import LmdbIndex
+from objectd.index.memory import MemoryIndex
+from objectd.readonly import ReadOnlyDisk
 from objectd.rollback_marker import RollbackMarker
 from ring.store import RingStore, local_devices
 from tests.support.failing import failing
+from tests.unit.objectd.node import IDENTITY
 
 EIO = OSError(errno.EIO, "injected")
 
@@ -94,3 +98,8 @@ def test_device_is_unlocked_after_each_failure_to_open_or_close(tmp_path: Path) 
                 device.close(clean=True)
 
     asyncio.run(scenario())
+
+
+def test_device_without_files_is_empty_and_unchanged_in_an_offline_check(tmp_path: Path) -> None:
+    device = Device(RealEnv(), ReadOnlyDisk(tmp_path), MemoryIndex(), IDENTITY)
+    assert (device.recovered_records, list(tmp_path.iterdir())) == (0, [])

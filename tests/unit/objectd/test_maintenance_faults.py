@@ -11,6 +11,7 @@ import pytest
 
 from core.errors import Corrupt
 from objectd import rollback_marker, wire
+from objectd.index import rows
 from objectd.index.interface import BAD_ROW
 from objectd.log import record as records
 from objectd.log.writer import Log, segment_path
@@ -218,5 +219,124 @@ def test_rollback_marker_is_written_again_after_an_error(error: OSError, tmp_pat
             await asyncio.sleep(2.5 * rollback_marker.UPDATE_INTERVAL_S)
         assert marker._read() == rollback_marker.marker_values(device)
         assert task.cancel()
+
+    run(main)
+
+
+def test_compaction_corrects_a_flipped_bit_in_a_key() -> None:
+    async def main(world: World) -> None:
+        node = await sealed_node(world)
+        node.flip(BLOBS[0])
+        assert await hint_files.write_missing(node.device) == 0
+        await compact.compact_segment(node.device, 1)
+        assert (await node.get_blob(BLOBS[0])).body == DATA
+
+    run(main)
+
+
+def test_compaction_salvages_a_segment_that_it_cannot_scan(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(compact, "DEAD_BYTES_MIN", len(DATA))
+
+    async def main(world: World) -> None:
+        node = await sealed_node(world)
+        await node.call(wire.DROP_BLOBS, wire.DropBlobs(BLOBS[1:]))
+        await node.accept(NAME, ballot(2), body_parts(2))
+        erase(node, NAME)
+        await compact.run_maintenance(node.device)
+        assert node.device.damage.broken_segments == {1}
+        await asyncio.sleep(compact.SALVAGE_RETRY_S)
+        await compact.run_maintenance(node.device)
+        assert 1 not in node.device.log.segments
+        assert (await node.get_blob(BLOBS[0])).body == DATA
+
+    run(main)
+
+
+def test_active_segment_is_salvaged_once_it_is_sealed_and_space_is_free() -> None:
+    async def main(world: World) -> None:
+        node = await sealed_node(world)
+        node.device.damage.broken_segments.add(3)
+        assert await compact.compact_once(node.device) is None
+        await node.accept(b"fourth", ballot(1), body_parts(2))
+        for capacity_bytes, segments in ((1 << 20, [1, 2, 3, 4]), (1 << 30, [4])):
+            node.disk_state.capacity_bytes = capacity_bytes
+            await compact.compact_once(node.device)
+            assert node.device.log.segments == segments
+            await asyncio.sleep(compact.SALVAGE_RETRY_S)
+
+    run(main)
+
+
+def test_read_follows_a_blob_that_compaction_moves(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main(world: World) -> None:
+        async def read_after_compaction(file: SimFile, offset: int, length: int) -> bytes:
+            monkeypatch.undo()
+            await compact.compact_segment(node.device, 1)
+            return await file.read(offset, length)
+
+        node = await sealed_node(world)
+        monkeypatch.setattr(SimFile, "read_cached", lambda *_: None)
+        monkeypatch.setattr(SimFile, "read", read_after_compaction)
+        assert (await node.get_blob(BLOBS[0])).body == DATA
+        assert (node.device.log.segments, node.device.damage.pieces) == ([2, 3], {})
+
+    run(main)
+
+
+def test_hint_does_not_preserve_a_damaged_register() -> None:
+    async def main(world: World) -> None:
+        node = await sealed_node(world)
+        node.flip(body_parts(1)[1])
+        assert await hint_files.write_missing(node.device) == 1
+        await node.restart(power_loss=True)
+        assert (await node.read(NAME, wire.WANT_META)).status == wire.CORRUPT
+
+    run(main)
+
+
+def test_index_of_another_log_is_rebuilt() -> None:
+    async def main(world: World) -> None:
+        node = await sealed_node(world)
+        node.index = (await Node(world).start()).index
+        with pytest.raises(Corrupt, match="another log"):
+            await node.restart()
+        await node.restart()
+        assert (await node.get_blob(BLOBS[0])).body == DATA
+
+    run(main)
+
+
+@pytest.mark.parametrize("call", [1, 2], ids=["state", "segment-list"])
+def test_device_does_not_open_after_a_write_error(call: int) -> None:
+    async def main(world: World) -> None:
+        node = await sealed_node(world)
+        with failing(SimDisk, "write_file", EIO, call=call), pytest.raises(OSError, match="inject"):
+            await node.restart()
+
+    run(main)
+
+
+def test_device_with_a_large_unreadable_area_does_not_open() -> None:
+    async def main(world: World) -> None:
+        node = await Node(world).start()
+        await node.put_blob(BLOBS[0], DATA * 30)
+        node.disk_state.unreadable[segment_path(1)] = range(1 << 20)
+        with pytest.raises(OSError, match="cannot be read"):
+            await node.restart(power_loss=True)
+
+    run(main)
+
+
+def test_offline_check_reports_lost_and_misdirected_index_rows() -> None:
+    async def main(world: World) -> None:
+        node = await sealed_node(world)
+        for table in (rows.BLOB_TABLE, rows.REGISTER_TABLE):
+            (first, value), (second, _), _ = node.index.scan(table, rows.after_table(table))
+            node.index.delete(first)
+            node.index.put(second, value)
+        report = "\n".join(text for _, text in verify_device(node.device, deep=True))
+        assert report.count("points at another record") == 2
+        for text in ("3 registers", "3 pieces", "statistics", "partition table", "live bytes"):
+            assert text in report
 
     run(main)

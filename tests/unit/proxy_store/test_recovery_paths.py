@@ -10,7 +10,7 @@ from unittest import mock
 import msgspec
 import pytest
 
-from core.errors import Corrupt, Full, NotFound, Refused, Stale, Unavailable
+from core.errors import Corrupt, Full, Moved, NotFound, Refused, Stale, Unavailable
 from core.limits import STRIPE_BYTES
 from core.rpc.link import Link
 from objectd import wire
@@ -22,12 +22,15 @@ from store.changes import discovery
 from store.rebalance.conductor import run_conductor
 from store.record import PARTS, VERSIONS, Draft, ListQuery, Split
 from store.repair import agent, blobs
+from store.repair.throttle import Throttle
+from store.repair.tracker import TableTracker
 from store.shards import ShardLimits
 from store.statuses import statuses_of
 from store.sweep import agent as sweep_agent
 from store.sweep.orphans import OrphanSweep
 from tests.support.failing import failing
 from tests.support.virtual_time import World, run
+from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.unit.proxy_store.cloud import REPLICATED, A, C, Cloud, now_s, object_name, on_cloud
 
 BODY, KEY, DRAFT = b"body" * 3000, object_name("o"), Draft("", {}, etag="e")
@@ -324,6 +327,10 @@ def test_changes_arrive_after_each_stage_has_failed_once() -> None:
             await watchers.write(cloud.store, "put", "doc0", "accepted")
             await asyncio.sleep(20)
         await watchers.verify()
+        with failing(watchers, "deliver", NotFound("NoSuchQueue")):
+            await watchers.write(cloud.store, "put", "doc0", "undeliverable")
+            await asyncio.sleep(1)
+        assert changes.backlogs.dropped == 1
 
     on_cloud(scenario)
 
@@ -391,3 +398,47 @@ def test_conductor_continues_after_errors() -> None:
         on_progress.assert_called_once_with("progress")
 
     run(main)
+
+
+def test_deletion_continues_although_an_announced_ring_never_arrives() -> None:
+    async def scenario(cloud: Cloud) -> None:
+        with failing(discovery, "raise_if_stale", Moved(2)):
+            await cloud.store.delete_container(A, C)
+        with pytest.raises(NotFound):
+            await cloud.store.get_container(A, C)
+
+    on_cloud(scenario)
+
+
+def test_stray_range_is_dropped_by_the_pass_after_a_failure() -> None:
+    async def scenario(cloud: Cloud) -> None:
+        links, tracker = cloud.cluster.proxies[0].links, TableTracker()
+        [stray] = set(links.targets) - set(links.index_replicas(RANGE).targets)
+        node = cloud.cluster.nodes[stray.device]
+        record = Node.accept_call(b"name", ballot(1), body_parts(1))
+        node.device().write_register(*record, lambda _: None)
+        await asyncio.sleep(1)
+        for write_errno, count in ((errno.ENOSPC, 1), (0, 0)):
+            node.disk_state.write_errno = write_errno
+            local = {node.number}
+            await agent.run_repair_pass(links, cloud.store, Throttle(), local, tracker=tracker)
+            assert node.device().stats(RANGE).stored_count == count
+
+    on_cloud(scenario)
+
+
+@pytest.mark.parametrize(("count", "length"), [(8, 1), (1, 7000)], ids=["page", "overflow"])
+def test_lost_part_of_a_history_is_damage_and_not_a_deletion(count: int, length: int) -> None:
+    async def scenario(cloud: Cloud) -> None:
+        store, draft = cloud.store, Draft("", {"meta:long": "v" * length}, etag="e")
+        store.pages.page_entries = 2
+        await store.update_container(A, C, VERSIONED)
+        oldest = (await store.put_bytes(KEY, b"", draft)).record.version_id
+        for _ in range(count):
+            await cloud.put("o", b"")
+        page = await store.list_objects(A, C, ListQuery(), space=VERSIONS)
+        await store.discard_objects(A, C, [row.name for row in page.rows], space=VERSIONS)
+        with pytest.raises(Corrupt):
+            await store.get_object(KEY, version_id=oldest)
+
+    on_cloud(scenario)

@@ -201,6 +201,8 @@ def test_deletions_tolerate_lost_replies_and_repetition() -> None:
             for _ in range(2):
                 await ring.objects.discard("v", ["entry"])
                 await ring.objects.drop("v")
+        with failing(ring.store, "discard_objects", NotFound("NoSuchContainer")):
+            await ring.objects.discard("v", ["entry"])
         assert await ring.objects.volumes("", 9) == []
 
     run(main)
@@ -248,6 +250,9 @@ def test_shared_log_stops_at_damage_until_a_manifest_covers_it() -> None:
             await writer.refresh()
         await reader.catch_up()
         assert (entries, reader.tag) == ([b"intact"], writer.tag)
+        await writer.append(4, b"after a gap")
+        with pytest.raises(Corrupt, match="missing from the log"):
+            await reader.catch_up()
         await shared_log.delete_manifest(objects, "log")
         with pytest.raises(Corrupt, match="is missing"):
             await reader.refresh()
