@@ -67,7 +67,8 @@ test: dev ## Run the format, lint, type and import checks, then the tests
 	@$(BIN)/python -m pytest -n 2 --no-loadscope-reorder -q --durations=25
 
 smoke: dev ## Take a cloud with every service through upgrade, failover and restore (requires root)
-	@$(BIN)/python -m pytest -q -m long -o faulthandler_timeout=0 tests/lifecycle/test_package.py
+	@mkdir -p build; trap '$(HAND_OVER) build' EXIT; \
+		$(BIN)/python -m pytest -q -m long -o faulthandler_timeout=0 tests/lifecycle/test_package.py
 
 fmt: $(DEV_STAMP) ## Format the code
 	@$(BIN)/ruff format . && $(BIN)/ruff check --fix .

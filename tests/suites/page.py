@@ -43,7 +43,9 @@ def _details(record: Record) -> Iterator[str]:
     for path, result in record.finished.items():
         label = f"`{path.removeprefix('tests/').removesuffix('.py')}`"
         outcome = "**failed**" if result.failed else "passed"
-        if result.reruns:
+        if result.flaky:
+            yield f"- {label} is **flaky**: it failed and then passed on the same code."
+        elif result.reruns:
             yield f"- {label} failed, and {outcome} in rerun {result.reruns} on `{result.commit}`."
         elif result.commit:
             yield f"- {label} first ran on the later commit `{result.commit}`, and {outcome}."

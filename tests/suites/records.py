@@ -22,7 +22,8 @@ class FileResult(msgspec.Struct, omit_defaults=True):
     """The outcome of one test file.
 
     `reruns` counts the file's earlier failures in the same run. `commit` is set only if the file
-    was rerun, or ran on other code than the start of the run.
+    was rerun, or ran on other code than the start of the run. A `flaky` file passed on code on
+    which it had failed before.
     """
 
     passed: int
@@ -30,6 +31,7 @@ class FileResult(msgspec.Struct, omit_defaults=True):
     duration_s: int
     reruns: int = 0
     commit: str = ""
+    flaky: bool = False
 
 
 class Revision(msgspec.Struct):
@@ -39,13 +41,22 @@ class Revision(msgspec.Struct):
     date: str
     inputs: dict[str, str]
 
+    @property
+    def digest(self) -> str:
+        """One digest of all inputs."""
+        return hashlib.sha256(msgspec.json.encode(self.inputs, order="sorted")).hexdigest()[:12]
+
 
 class Record(msgspec.Struct):
-    """A suite's latest run, in which an unfinished file has no result, and the pass before it."""
+    """A suite's latest run, in which an unfinished file has no result, and the pass before it.
+
+    `failures` holds the digest of the code on which each file last failed, also in earlier runs.
+    """
 
     revision: Revision
     files: dict[str, FileResult | None]
     previous_pass: Revision | None = None
+    failures: dict[str, str] = {}
 
     @property
     def finished(self) -> dict[str, FileResult]:
@@ -54,10 +65,12 @@ class Record(msgspec.Struct):
 
     @property
     def status(self) -> str:
-        """One of `failed`, `incomplete`, `passed` and `passed with reruns`."""
+        """One of `failed`, `flaky`, `incomplete`, `passed` and `passed with reruns`."""
         results = self.finished.values()
         if any(result.failed for result in results):
             return "failed"
+        if any(result.flaky for result in results):
+            return "flaky"
         if not results or len(results) < len(self.files):
             return "incomplete"
         return "passed with reruns" if any(result.commit for result in results) else "passed"
@@ -69,8 +82,8 @@ class Record(msgspec.Struct):
 
     @property
     def last_pass(self) -> Revision | None:
-        """The revision of the latest run that passed."""
-        return self.revision if self.has_passed else self.previous_pass
+        """The revision of the latest run in which all files passed on the same code."""
+        return self.revision if self.status == "passed" else self.previous_pass
 
 
 def load(directory: Path, name: str) -> Record | None:
@@ -117,7 +130,7 @@ def stale_reason(root: Path, name: str) -> str | None:
     record = load(root / RESULTS, name)
     if record is None:
         return "never run"
-    if not record.has_passed:
+    if record.status != "passed":
         return f"last run {record.status}"
     tested, current = record.revision.inputs, input_digests(root, name)
     changed = [group for group in tested | current if tested.get(group) != current.get(group)]

@@ -31,6 +31,16 @@ SUBSET_VARIABLE = re.compile(
 Mode = Literal["resume", "failed", "again"]
 
 
+def hand_over(root: Path) -> None:
+    """Under sudo, give the runner's files to the clone's owner."""
+    if os.geteuid() != 0:
+        return
+    owner, work, results = root.stat(), root / WORK, root / RESULTS
+    for path in (work.parent, work, *work.glob("*"), results, *results.glob("*"), root / PAGE):
+        with contextlib.suppress(FileNotFoundError):  # Not written yet, or just renamed.
+            os.lchown(path, owner.st_uid, owner.st_gid)
+
+
 @contextlib.contextmanager
 def locked(root: Path, name: str) -> Iterator[int]:
     """Hold a lock of this clone, and yield its file descriptor."""
@@ -41,17 +51,18 @@ def locked(root: Path, name: str) -> Iterator[int]:
         except BlockingIOError:
             print(f"Waiting for another runner to release `{name}`.", flush=True)
             fcntl.flock(lock, fcntl.LOCK_EX)
-        yield lock.fileno()
+        hand_over(root)
+        try:
+            yield lock.fileno()
+        finally:
+            hand_over(root)
 
 
 def replace_file(root: Path, path: Path, content: bytes) -> None:
-    """Replace a file atomically. Under sudo, the clone's owner keeps the file and its directory."""
+    """Replace a file atomically."""
     temporary = root / WORK / f"{path.name}.new"
     temporary.write_bytes(content)
     path.parent.mkdir(parents=True, exist_ok=True)
-    if os.geteuid() == 0:
-        for created in (temporary, path.parent):
-            os.chown(created, root.stat().st_uid, root.stat().st_gid)
     temporary.replace(path)
 
 
@@ -77,7 +88,7 @@ class SuiteRun:
         self.pending = [
             path
             for path, result in self.record.files.items()
-            if result is None or (result.failed and mode == "failed")
+            if result is None or ((result.failed or result.flaky) and mode == "failed")
         ]
 
     def _choose_record(self, mode: Mode) -> Record:
@@ -86,10 +97,14 @@ class SuiteRun:
         latest = max(stored, key=lambda record: record.revision.date, default=None)
         if latest is None:
             return Record(self.revision, {})
-        is_current = latest.revision.inputs == self.revision.inputs
-        if mode == "failed" or (mode == "resume" and is_current):
+        if mode == "failed":
             return latest
-        return Record(self.revision, {}, latest.last_pass)
+        if mode == "resume" and latest.revision.inputs == self.revision.inputs:
+            for path, result in latest.finished.items():
+                if result.commit and not (result.failed or result.flaky):
+                    latest.files[path] = None  # It passed only on other code.
+            return latest
+        return Record(self.revision, {}, latest.last_pass, latest.failures)
 
     def add(self, path: str, result: FileResult) -> None:
         """Record a file's result, unless the suite's code changed during the run."""
@@ -100,6 +115,10 @@ class SuiteRun:
             result.reruns = earlier.reruns + 1
         if earlier or self.revision.inputs != self.record.revision.inputs:
             result.commit = self.revision.commit
+        if result.failed:
+            self.record.failures[path] = self.revision.digest
+        else:
+            result.flaky = self.record.failures.get(path) == self.revision.digest
         self.record.files[path] = result
         target = self.root / (WORK if self.is_dirty else RESULTS) / f"{self.name}.json"
         content = msgspec.json.format(msgspec.json.encode(self.record)) + b"\n"
@@ -208,6 +227,6 @@ def run_suites(root: Path, names: list[str], mode: Mode, jobs: int) -> bool:
         note = "" if suite.pending else f" (earlier, on {suite.record.revision.commit})"
         print(f"{suite.name:<18} {suite.record.status}{note}")
         for path, result in suite.record.finished.items():
-            if result.failed:
+            if result.failed or result.flaky:
                 print(f"  {path} failed. After a fix, run `make long-{suite.name} FAILED=1`.")
     return all(suite.record.has_passed for suite in suites)

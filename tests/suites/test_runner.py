@@ -13,6 +13,7 @@ import psutil
 import pytest
 
 from tests.suites import records, runner
+from tests.support import tool_install
 
 pytestmark = pytest.mark.slow
 FIRST, SECOND = "tests/api/test_sns.py", "tests/api/test_sqs.py"
@@ -102,6 +103,34 @@ def test_skip_fails_until_a_rerun_that_the_page_shows(repository: Repository) ->
     assert "| passed with reruns |" in repository.page()
     log = repository.root / runner.WORK / "api-test_sns.failed.log"
     assert "is missing. Skipped: no tofu" in log.read_text()
+    repository.write_test(FIRST, "pytest.skip('no tofu')")  # Revert the fix.
+    repository.commit()
+    assert repository.stale_reason() == "last run passed with reruns"
+    assert repository.run("queues") == (1, [FIRST])
+    assert "last passed" not in repository.page()
+
+
+def test_retry_on_the_same_code_is_not_a_pass(repository: Repository) -> None:
+    (repository.root / SECOND).unlink()
+    repository.write_test(FIRST, "assert os.path.exists('build/luck')")
+    repository.commit()
+    assert repository.run("queues") == (1, [FIRST])
+    repository.write("build/luck", "")
+    for mode in ("failed", "again"):
+        assert repository.run("queues", f"--mode={mode}") == (1, [FIRST])
+        assert repository.stale_reason() == "last run flaky"
+        assert "failed and then passed on the same code" in repository.page()
+
+
+def test_output_of_a_failed_run_belongs_to_the_owner_of_the_clone(repository: Repository) -> None:
+    tool_install.require_root("changing the owner of a clone")
+    root = repository.root
+    repository.write_test("tests/fuzz/test_other.py", "assert False")
+    repository.commit()
+    os.chown(root, 1234, 1234)
+    assert repository.run("fuzz")[0] == 1
+    paths = [root / "build", *root.glob("build/**/*"), *(root / records.RESULTS).iterdir()]
+    assert {path.stat().st_uid for path in (*paths, root / records.PAGE)} == {1234}
 
 
 def test_uncommitted_code_is_never_published(repository: Repository) -> None:
