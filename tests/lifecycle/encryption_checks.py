@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import select
 import socket
 import ssl
+import struct
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
@@ -12,8 +14,8 @@ from pathlib import Path
 
 import requests
 
-from core.node_ports import PATRONI
-from sim.chaos.network import SUBNET
+from core.node_ports import ETCD_PEER, PATRONI, POSTGRESQL
+from sim.chaos.network import SUBNET, ip
 from sim.chaos.node import API_PORT, CLUSTER_PORT, OBJECT_PORT
 from tests.lifecycle.clients import TIMEOUT_S, Endpoint
 from tests.lifecycle.node import Node
@@ -22,6 +24,9 @@ from tests.support.tls_certificates import self_signed
 from tests.support.two_node_lab import until
 
 METRICS_PORT = 9480
+POSTGRESQL_TLS_REQUEST = struct.pack(">IHH", 8, 1234, 5679)
+# The connections that an impostor waits for, by port offset. Every daemon is a client of objectd.
+IMPOSTOR_CONNECTIONS = {0: 2, 1: 24, ETCD_PEER: 2, PATRONI: 2}
 
 
 def _listening_ports(node: Node) -> set[int]:
@@ -42,20 +47,50 @@ def check_tls(endpoint: Endpoint) -> None:
         requests.get(f"https://{location}", verify=endpoint.ca_file, timeout=TIMEOUT_S)
         plain = requests.get(f"http://{location}", timeout=TIMEOUT_S, allow_redirects=False)
         assert plain.headers.get("Location") == f"https://{location}"
-    # These are the ports of the node daemon, the storage daemons, etcd and Patroni.
-    for port in ports & set(range(CLUSTER_PORT, CLUSTER_PORT + PATRONI + 1)):
+    # These are the ports of the node daemon, the storage daemons, etcd, Patroni and PostgreSQL.
+    for port in ports & set(range(CLUSTER_PORT, CLUSTER_PORT + POSTGRESQL + 1)):
         assert _rejects_forged_certificate(node, port), f"port {port} of {node} ignores the CA"
+
+
+def _forged_context(name: str, protocol: int) -> ssl.SSLContext:
+    """Return a context that accepts any peer, and has a self-signed certificate for a node."""
+    context, certificate = ssl.SSLContext(protocol), self_signed(name)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    with tempfile.NamedTemporaryFile(buffering=0) as file:
+        file.write((certificate.chain + certificate.key).encode())
+        context.load_cert_chain(file.name)
+    return context
+
+
+def check_impostor_is_rejected(name: str, address: str) -> None:
+    """Pose as a lost node at its address, and assert that no daemon completes a TLS handshake."""
+    context = _forged_context(name, ssl.PROTOCOL_TLS_SERVER)
+    context.num_tickets = 0  # Sending a ticket would fail if a deceived client left at once.
+    with contextlib.ExitStack() as stack:
+        ip(f"address add {address}/32 dev br0")
+        stack.callback(ip, f"address del {address}/32 dev br0")
+        remaining = {
+            stack.enter_context(socket.create_server((address, CLUSTER_PORT + offset))): count
+            for offset, count in IMPOSTOR_CONNECTIONS.items()
+        }
+        while listeners := [listener for listener in remaining if remaining[listener]]:
+            ready, _, _ = select.select(listeners, [], [], TIMEOUT_S)
+            assert ready, f"No daemon has connected to {listeners}."
+            with ready[0].accept()[0] as connection, contextlib.suppress(OSError):
+                connection.settimeout(30)
+                context.wrap_socket(connection, server_side=True).close()
+                raise AssertionError(f"A client of {ready[0].getsockname()} ignores the CA.")
+            remaining[ready[0]] -= 1
 
 
 def _rejects_forged_certificate(node: Node, port: int) -> bool:
     """Return True if a port speaks TLS, and disconnects a client that poses as a member."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    certificate = self_signed(node.name)
-    with tempfile.NamedTemporaryFile(buffering=0) as file:
-        file.write((certificate.chain + certificate.key).encode())
-        context.load_cert_chain(file.name)
-    with context.wrap_socket(socket.create_connection((node.address, port), 60)) as connection:
+    context = _forged_context(node.name, ssl.PROTOCOL_TLS_CLIENT)
+    plain = socket.create_connection((node.address, port), 30)
+    if port == CLUSTER_PORT + POSTGRESQL:
+        plain.sendall(POSTGRESQL_TLS_REQUEST)
+        assert plain.recv(1) == b"S"
+    with context.wrap_socket(plain) as connection:
         try:  # In TLS 1.3, the server checks the certificate after the client's handshake.
             return connection.recv(1) == b""
         except (ssl.SSLError, ConnectionResetError):

@@ -27,8 +27,7 @@ STAGES = (
     Scenario.enable_high_availability,
     Scenario.lose_first_node,
     Scenario.replace_first_node,
-    Scenario.restore_cluster,
-    Scenario.add_second_project,
+    Scenario.restore_cluster_and_add_project,
 )
 
 
@@ -65,6 +64,6 @@ def run_life_cycle(
             check_wire()
         if is_thorough:
             report("run a Spark job")
-            run_spark_job(scenario.tenant)
+            run_spark_job(scenario.tenants[0])
         report("check consistency")
         scenario.check_consistency()

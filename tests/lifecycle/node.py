@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import abc
 import json
+import os
 import shutil
 import sys
 import tempfile
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote
 
 from cli import packaged
 from cli.guest import image as guest_image
@@ -23,6 +25,11 @@ from tests.support.two_node_lab import until
 DATA = packaged.DATA
 DISK = "/srv/ringstack/disk1"  # An empty directory for a device outside `DATA`.
 UNITS = ("ringstack.service", "ringstack-agents.service")
+SQLITE_CLIENT = """
+import sqlite3, sys
+for (value,) in sqlite3.connect(sys.argv[1], uri=True).execute(sys.argv[2]):
+    print(value)
+"""
 CACHE = Path("~/.cache/ringstack/releases").expanduser()
 
 
@@ -94,6 +101,15 @@ class Node(Container, abc.ABC):
         assert record is not None
         return seat_directory(Installation(DATA), record)
 
+    def query(self, sql: str) -> list[str]:
+        """Return the values of a query with one column, from the cloud's live database."""
+        url = Installation(self.path(DATA)).config().database
+        if url:
+            return self.run("psql", "-XAtc", sql, unquote(url.partition("dsn=")[2])).split()
+        return self.run(
+            "python3", "-c", SQLITE_CLIENT, f"file:{DATA}/cloud.db?mode=ro", sql
+        ).split()
+
     def write_file(self, path: str, content: bytes) -> str:
         """Create a file that all users of the machine can read, and return `path`."""
         self.path(path).write_bytes(content)
@@ -148,9 +164,13 @@ class PackageNode(Node):
         return set(self.run("systemctl", "show", "--value", "--property", name, *UNITS).split())
 
     def _wait_for_units(self) -> None:
-        """Assert that both units are active once systemd has finished starting them."""
+        """Wait for systemd, and assert that both units run with their users and their sandbox."""
         until(lambda: self._unit_values("Job") == set(), "the start of the units", TIMEOUT_S)
         assert self._unit_values("ActiveState") == {"active"}, self.run("journalctl", "-n", "40")
+        service, agents = self.run("systemctl", "show", "--value", "-p", "MainPID", *UNITS).split()
+        users = [self.run("ps", "-o", "user:20=", pid).strip() for pid in (service, agents)]
+        assert users == [packaged.USER, "root"]
+        assert os.statvfs(self.path(f"/proc/{service}/root/var/lib")).f_flag & os.ST_RDONLY
 
     def _install_package(self, release: Path) -> None:
         self.run("dpkg", "--install", self.write_file("/tmp/ringstack.deb", release.read_bytes()))

@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import contextlib
-import io
-import sqlite3
-import tarfile
-from collections.abc import Collection, Iterable
+import re
+from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import pyrage
-
-from apid.services import SCHEMA_OWNERS, SERVICES, ServiceEntry
+from apid.services import SCHEMA_OWNERS, SERVICES
 from core.data_format import SHARED_FORMAT_MAX
 from sim.chaos.node import CLUSTER_PORT
+from tests.lifecycle.backup_checks import KEY_FILE, back_up
 from tests.lifecycle.clients import TIMEOUT_S, Endpoint
-from tests.lifecycle.encryption_checks import check_tls
+from tests.lifecycle.encryption_checks import check_impostor_is_rejected, check_tls
 from tests.lifecycle.lab import PUBLIC_BRIDGE, Lab
 from tests.lifecycle.node import DATA, DISK, Node
 from tests.lifecycle.tenant import Tenant
@@ -27,7 +23,6 @@ from tests.support.two_node_lab import until
 PROXIES = 2
 NODE_SETTINGS = ("proxy_count", str(PROXIES), "network.bridges", f'{{public = "{PUBLIC_BRIDGE}"}}')
 HOST = "OS-EXT-SRV-ATTR:host"
-ARCHIVE, KEY_FILE = "/tmp/cloud.age", "/tmp/recovery.key"
 
 
 class Scenario:
@@ -36,12 +31,11 @@ class Scenario:
     Only a thorough run gives the second project a database, because its image takes minutes.
     """
 
-    tenant: Tenant
-
     def __init__(self, lab: Lab, previous: Path, current: Path, *, is_thorough: bool) -> None:
         self._is_thorough = is_thorough
         self.lab, self.nodes = lab, lab.nodes
         self._previous, self._current = previous, current
+        self.tenants: list[Tenant] = []
         self._ca_file = lab.logs / "ca.crt"
 
     def install_previous_release(self) -> None:
@@ -69,7 +63,7 @@ class Scenario:
     def restore_single_node(self) -> None:
         """Lose the data directory, and restore it from the devices with the recovery key."""
         (node,) = self.nodes
-        self._back_up(node, SERVICES)
+        back_up(node, SERVICES)
         node.stop()
         node.save_logs(self.lab.logs)
         everything_else = (DATA, "-mindepth", "1", "-maxdepth", "1", "!", "-name", "devices")
@@ -98,14 +92,15 @@ class Scenario:
         first = self.nodes[0]
         self.lab.destroy(first)
         admin = self._endpoints()[-1].administrator()
-        web_server = self.tenant.state_of("compute-api")["path"]
+        web_server = self.tenants[0].state_of("compute-api")["path"]
         until(lambda: admin.show(web_server)[HOST] != first.name, "the evacuation", TIMEOUT_S)
         for server in admin.call("GET", f"{SERVERS}?all_tenants=1&host={first.name}")["servers"]:
             admin.call("POST", f"{SERVERS}/{server['id']}/action", {"evacuate": {}})
 
     def replace_first_node(self) -> None:
         """Make a new machine the third controller, and migrate the running web server to it."""
-        survivor, admin, lost = self.nodes[0], self.tenant.admin, "n0"
+        survivor, admin, lost = self.nodes[0], self.tenants[0].admin, "n0"
+        check_impostor_is_rejected(lost, self.lab.network.address(0))
         survivor.ringstack("node", "remove", lost, "--lost")
         node = self._join(survivor, zone=1)
         survivor.ringstack("ha", "replace", lost, node.name)
@@ -115,14 +110,14 @@ class Scenario:
             for record in admin.call("GET", f"{path}?host={lost}")[key]:
                 admin.call("DELETE", f"{path}/{record['id']}")
         self._wait_until_healthy()
-        server = self.tenant.state_of("compute-api")["path"]
+        server = self.tenants[0].state_of("compute-api")["path"]
         migration = {"os-migrateLive": {"host": node.name, "block_migration": "auto"}}
         admin.call("POST", f"{server}/action", migration)
         assert admin.wait_for(server, "ACTIVE")[HOST] == node.name
 
-    def restore_cluster(self) -> None:
+    def restore_cluster_and_add_project(self) -> None:
         """Lose the database files of all controllers, and restore the newest backup."""
-        self._back_up(self.nodes[-1], SCHEMA_OWNERS)
+        back_up(self.nodes[-1], SCHEMA_OWNERS)
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda node: node.stop(), self.nodes))
             for node in self.nodes:
@@ -130,9 +125,7 @@ class Scenario:
             list(pool.map(lambda node: node.start(), self.nodes))
         self.nodes[0].ringstack("backup", "restore", "--database-only")
         self._wait_until_healthy()
-
-    def add_second_project(self) -> None:
-        """Create every kind of resource again, now with this release on the restored cluster."""
+        # This release has not created most kinds of resource yet, and the sequences are restored.
         self._create_tenant("office", () if self._is_thorough else ("managed-guests", "database"))
 
     def verify(self) -> None:
@@ -141,8 +134,9 @@ class Scenario:
         for endpoint in endpoints:
             check_tls(endpoint)
             _check_file_access(endpoint.node)  # Fail early, instead of waiting for a timeout.
-        self.tenant.connect(endpoints)
-        self.tenant.verify_all()
+        for tenant in self.tenants:
+            tenant.connect(endpoints)
+            tenant.verify_all()
         for node in self.nodes:
             _check_daemons(node)
 
@@ -155,8 +149,10 @@ class Scenario:
         self._ca_file.write_text(node.run("cat", node.variables()["OS_CACERT"]))
 
     def _create_tenant(self, name: str, omitted: Collection[str] = ()) -> None:
-        self.tenant = Tenant(name, self._endpoints(), self.lab.logs)
-        self.tenant.create_all({key: WORKLOADS[key] for key in WORKLOADS if key not in omitted})
+        self.tenants.append(Tenant(name, self._endpoints(), self.lab.logs))
+        self.tenants[-1].create_all(
+            {key: WORKLOADS[key] for key in WORKLOADS if key not in omitted}
+        )
 
     def _endpoints(self) -> list[Endpoint]:
         """Return the endpoints of all nodes, once their APIs pass the health check."""
@@ -184,36 +180,6 @@ class Scenario:
     def _wait_until_healthy(self) -> None:
         until(lambda: self.nodes[-1].succeeds("ha", "status"), "a healthy cluster", TIMEOUT_S)
 
-    def _back_up(self, node: Node, services: Iterable[ServiceEntry]) -> None:
-        """Store a backup in the cloud, and check that it has every column of the `services`."""
-        key = node.ringstack("backup", "key").strip()
-        node.write_file(KEY_FILE, key.encode())
-        node.ringstack("backup", "create")
-        node.ringstack("backup", "download", "--output", ARCHIVE)
-        identity = pyrage.x25519.Identity.from_str(key)
-        content = pyrage.decrypt(node.path(ARCHIVE).read_bytes(), [identity])
-        declared = {
-            (table.name, column.name)
-            for service in services
-            if service.version_table
-            for table in service.load_schema().metadata.tables.values()
-            for column in table.columns
-        }
-        assert declared - _archived_columns(content) == set(), "the backup lacks these columns"
-
-
-def _archived_columns(archive: bytes) -> set[tuple[str, str]]:
-    """Return the table and the name of each database column in a decrypted archive."""
-    with (
-        tarfile.open(fileobj=io.BytesIO(archive)) as files,
-        contextlib.closing(sqlite3.connect(":memory:")) as database,
-    ):
-        snapshot = files.extractfile("database.sqlite")
-        assert snapshot is not None
-        database.deserialize(snapshot.read())
-        query = "SELECT t.name, c.name FROM sqlite_master t, pragma_table_info(t.name) c"
-        return set(database.execute(query))
-
 
 def _check_daemons(node: Node) -> None:
     """Assert that a node's daemons run, and that none has crashed or was denied a file."""
@@ -226,4 +192,7 @@ def _check_daemons(node: Node) -> None:
 
 def _check_file_access(node: Node) -> None:
     pattern = "Read-only file system|Permission denied|Operation not permitted"
-    assert node.attempt("grep", "-rhE", pattern, DATA / "logs").stdout == ""
+    logs = node.run(
+        "sh", "-ec", f"cat {DATA}*/logs/*.log; journalctl -u ringstack -u ringstack-agents"
+    )
+    assert [line for line in logs.splitlines() if re.search(pattern, line)] == []

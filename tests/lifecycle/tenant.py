@@ -18,6 +18,11 @@ IDENTITY = "/identity/v3"
 # Every password and payload contains this text, which must never cross the network unencrypted.
 CONFIDENTIAL = "confidential-7f3a"
 CONCURRENCY = 6  # All machines and their emulated guests may share two cores.
+# The APIs do not show these fields of a request, or show them in another form.
+UNCOMPARED_FIELDS = {
+    *("archive_policy_name", "databases", "flavorRef", "force", "imageRef", "listeners"),
+    *("networks", "nics", "secret", "user_data", "users", "volume_type"),
+}
 State = dict[str, Any]  # The IDs and the expected data of one workload.
 
 
@@ -80,15 +85,17 @@ class Tenant:
     def create(self, collection: str, kind: str, /, **fields: Any) -> str:
         """Create a permanent resource like `Session.create`, and return its ID.
 
-        Each verification then checks those of the `fields` that the API shows.
+        Each verification then checks that the API still shows the `fields`.
         """
         resource_id = str(self.api.create(collection, kind, **fields)["id"])
         path = f"{collection}/{resource_id}"
-        shown = self.api.show(path)
-        self._fields[path] = {
-            key: value for key, value in fields.items() if shown.get(key) == value
-        }
+        self._fields[path] = {key: fields[key] for key in fields.keys() - UNCOMPARED_FIELDS}
+        self._check_fields(path)
         return resource_id
+
+    def _check_fields(self, path: str) -> None:
+        fields = self._fields[path]
+        assert _selection(self.api.show(path), fields) == fields, path
 
     def ssh(self, address: str, script: str) -> str:
         """Wait until a guest accepts the project's key, and return the output of a script."""
@@ -116,9 +123,8 @@ class Tenant:
 
     def verify_all(self) -> None:
         """Verify the workloads concurrently, and raise an ExceptionGroup with all failures."""
-        for path, fields in self._fields.items():
-            shown = self.api.show(path)
-            assert _selection(shown, fields) == fields, path
+        for path in self._fields:
+            self._check_fields(path)
         with ThreadPoolExecutor(CONCURRENCY) as pool:
             results = {
                 service: pool.submit(workload.verify, self, self.state_of(service))
