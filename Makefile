@@ -91,7 +91,7 @@ long: dev ## Run or resume all suites (hours); accepts FAILED=1, AGAIN=1 and JOB
 long-%: dev
 	@exec $(BIN)/python -m tests.suites run $* $(SUITE_OPTIONS)
 
-stale: $(DEV_STAMP) ## List the suites whose packages or tests changed after their last pass
+stale: $(DEV_STAMP) ## List the suites that have not passed on the current code
 	@$(BIN)/python -m tests.suites stale
 
 results: $(DEV_STAMP) ## Regenerate docs/reference/test-results.md from tests/results
