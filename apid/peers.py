@@ -15,6 +15,7 @@ import msgspec
 from core import limits
 from core.api.app import error_response
 from core.api.fault import JSON, Fault
+from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import Refused, Unavailable
 from core.http.server import Handler, Request, Response
@@ -74,7 +75,7 @@ class Peers:
             body = await request.body.read_all(limits.FRAME_BYTES_MAX)
             try:
                 result = await handler(msgspec.json.decode(body, type=kind))
-            except (msgspec.MsgspecError, Refused, Fault) as error:
+            except (*DECODE_ERRORS, Refused, Fault) as error:
                 return error_response(Fault(400, str(error)))
             return Response(200, [JSON], msgspec.json.encode(result))
 

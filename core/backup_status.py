@@ -7,6 +7,7 @@ from pathlib import Path
 import msgspec
 
 from core.clock_skew import SKEW_MAX_S
+from core.decoding import DECODE_ERRORS
 from core.installation import Config, Installation
 from core.real import make_directory, write_durably
 
@@ -82,7 +83,7 @@ def read_status(installation: Installation) -> BackupStatus:
     try:
         document = (backup_directory(installation) / STATUS_FILE).read_bytes()
         return msgspec.json.decode(document, type=BackupStatus)
-    except (FileNotFoundError, msgspec.MsgspecError):
+    except (FileNotFoundError, *DECODE_ERRORS):
         return BackupStatus()
 
 

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
+
 
 class Faults:
     """Fault injection for real processes: clock skew, and slow, full or broken disks.
@@ -32,7 +34,7 @@ class Faults:
         if now - self._reloaded_at < self.EVERY_S:
             return
         self._reloaded_at = now
-        with contextlib.suppress(OSError, msgspec.MsgspecError):
+        with contextlib.suppress(OSError, *DECODE_ERRORS):
             stamp = self._path.stat().st_mtime_ns
             if stamp != self._stamp:
                 fault_config = msgspec.json.decode(self._path.read_bytes(), type=FaultConfig)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from core.installation import Installation
 from core.real import write_durably
@@ -32,7 +33,7 @@ def read_formats(installation: Installation) -> FormatState:
         return msgspec.json.decode(path.read_bytes(), type=FormatState)
     except FileNotFoundError:
         return FormatState()
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadFile", f"{path}: {error}: restore the file from a backup") from None
 
 

@@ -15,6 +15,7 @@ from urllib.parse import quote, urlsplit
 import msgspec
 
 from core.data_format import DATA_FORMAT, UNVERSIONED, check_data_format
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt, NotFound
 from core.limits import SHARD_ROWS
 from core.real import is_empty, write_durably
@@ -292,7 +293,7 @@ class Installation:
                 f"there is no cloud in {self.data}: run `ringstack up` to create one, or use "
                 "`--data DIR` to select another directory",
             ) from None
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             raise Corrupt("BadFile", f"{path}: {error}") from None
 
     def write(self, config: Config, secrets: Secrets) -> None:

@@ -17,6 +17,7 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from core.api.app import uuid_text
+from core.decoding import DECODE_ERRORS
 from core.errors import NotFound, Refused, RingstackError
 from core.fair_lock import REQUESTER
 from core.http.listener import SAFE_METHODS
@@ -194,7 +195,7 @@ class Console:
         body = await context.request.body.read_all(login.FORM_BYTES_MAX)
         try:
             key = msgspec.json.decode(body or b"{}", type=_TicketRequest).renewal_key
-        except msgspec.DecodeError as error:
+        except DECODE_ERRORS as error:
             raise Refused("BadRequest", f"The request for a link is invalid: {error}") from None
         ticket = self._console.tickets.create(session._replace(renewal_key=key))
         url = f"{context.request.site}{PREFIX}/enter?{urlencode({'ticket': ticket})}"

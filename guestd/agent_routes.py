@@ -16,6 +16,7 @@ import msgspec
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
+from core.decoding import DECODE_ERRORS
 from core.json_types import JsonObject
 from core.service.base import Component
 from core.sql import rows
@@ -110,7 +111,7 @@ class AgentRoutes(Component[Service]):
             row = await _authenticated_guest(db, call)
         try:
             report = msgspec.json.decode(call.raw, type=Report)
-        except (msgspec.MsgspecError, RecursionError, UnicodeError) as error:
+        except (*DECODE_ERRORS, UnicodeError) as error:
             raise bad_request(f"The report is malformed: {error}") from None
         if report.applied_generation > row["generation"]:
             raise bad_request("The report names a generation that does not exist.")

@@ -15,6 +15,7 @@ from urllib.parse import urljoin
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 
 INDEX, PRODUCTS = "index:1.0", "products:1.0"
@@ -48,7 +49,7 @@ def parse_document(raw: bytes) -> dict[str, Any]:
     """Parse an index or a product file, or raise Refused."""
     try:
         body = msgspec.json.decode(raw)
-    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
+    except DECODE_ERRORS:
         raise invalid_document("it is not JSON") from None
     if not isinstance(body, dict) or body.get("format") not in {INDEX, PRODUCTS}:
         raise invalid_document("it is neither an index nor a product list")

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, Corrupt, Refused, RingstackError
 from core.installation import IDENTITY, Installation
 from core.real import write_durably
@@ -44,7 +45,7 @@ def device_paths(installation: Installation) -> list[Path]:
         path = installation.device_path(device.path)
         try:
             identity = msgspec.json.decode((path / IDENTITY).read_bytes(), type=_Identity)
-        except (OSError, msgspec.MsgspecError):
+        except (OSError, *DECODE_ERRORS):
             continue
         if (identity.device, identity.installation) == (device.id, config.installation):
             paths.append(path)

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from core.real import write_durably
 
@@ -80,7 +81,7 @@ def _digest(secret: bytes) -> bytes:
 def _load(directory: Path) -> list[StoredToken]:
     try:
         return msgspec.json.decode((directory / FILE).read_bytes(), type=list[StoredToken])
-    except (FileNotFoundError, msgspec.MsgspecError):
+    except (FileNotFoundError, *DECODE_ERRORS):
         return []
 
 

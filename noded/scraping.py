@@ -17,6 +17,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import RingstackError, Unavailable
 from core.http.client import Client
@@ -54,7 +55,7 @@ def daemon_states(installation: Installation) -> list[DaemonState]:
     try:
         raw = installation.state_file.read_bytes()
         return msgspec.json.decode(raw, type=list[DaemonState]) + agent_states
-    except (OSError, msgspec.MsgspecError) as error:
+    except (OSError, *DECODE_ERRORS) as error:
         log.info("failed to read the state of the daemons: %s", error)
         return []
 

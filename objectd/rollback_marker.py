@@ -19,6 +19,7 @@ import msgspec
 import xxhash
 
 from core.checksummed_json import with_sum, without_sum
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from core.real import write_durably
 from core.reserved_space import NO_ROOM
@@ -127,7 +128,7 @@ class RollbackMarker:
         return 0
 
     def _read(self) -> MarkerValues:
-        with contextlib.suppress(OSError, Corrupt, msgspec.MsgspecError):
+        with contextlib.suppress(OSError, Corrupt, *DECODE_ERRORS):
             data = without_sum(self._synced_path.read_bytes().rstrip(), self._synced_path.name)
             return msgspec.json.decode(data, type=MarkerValues)
         return MarkerValues()

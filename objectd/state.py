@@ -12,6 +12,7 @@ from collections.abc import Callable
 import msgspec
 
 from core.checksummed_json import with_sum, without_sum
+from core.decoding import DECODE_ERRORS
 from core.env import Disk
 from core.errors import Corrupt
 from core.reserved_space import NO_ROOM
@@ -55,7 +56,7 @@ def read_state(disk: Disk) -> DeviceState | None:
         return None
     try:
         state = msgspec.json.decode(without_sum(data, STATE), type=DeviceState)
-    except (Corrupt, msgspec.MsgspecError):
+    except (Corrupt, *DECODE_ERRORS):
         text = (
             f"{STATE} of the device is damaged: remove it, and the device will resynchronise "
             "from the others"

@@ -24,6 +24,7 @@ from urllib.parse import unquote
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, Corrupt, NotFound
 from core.limits import LISTING_LIMIT_MAX
 from proxy.snapshot import Snapshot
@@ -116,7 +117,7 @@ def decode_manifest(body: bytes) -> list[Segment]:
     """Decode the segments of a stored manifest. Raise Corrupt if it is invalid."""
     try:
         return _decoder.decode(body)
-    except msgspec.DecodeError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadManifest", f"cannot decode a stored manifest: {error}") from error
 
 

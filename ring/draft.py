@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, Corrupt, NotFound, Refused
 from ring.device import Device, check_devices, readdressed
 from ring.epoch import Epoch
@@ -220,7 +221,7 @@ def decode_draft(data: bytes, name: str) -> Draft:
             devices=tuple(convert_device(fields) for fields in document.devices),
             lost=tuple(convert_device(fields) for fields in document.lost),
         )
-    except (msgspec.MsgspecError, ValueError, TypeError, Refused) as error:
+    except (*DECODE_ERRORS, ValueError, TypeError, Refused) as error:
         raise Corrupt("CorruptDraft", f"{name}: {error}") from error
 
 

@@ -17,6 +17,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 import xxhash
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt, Refused
 from ring.draft import convert_device, convert_policy
 from ring.epoch import Epoch, Sources
@@ -125,7 +126,7 @@ def decode_epoch(data: bytes | memoryview, name: str) -> Epoch:
     view = memoryview(data).cast("B")
     try:
         return _decode(view)
-    except (ValueError, TypeError, msgspec.MsgspecError, Refused) as error:
+    except (ValueError, TypeError, *DECODE_ERRORS, Refused) as error:
         raise Corrupt("CorruptRing", f"{name}: {error}") from error
 
 

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from ring.draft import Draft, decode_draft, encode_draft
 
@@ -66,7 +67,7 @@ def decode_goal(data: bytes, name: str) -> Goal:
     """Decode a goal, or raise Corrupt with the file name if the data is invalid."""
     try:
         document = msgspec.json.decode(data, type=_Document)
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("CorruptGoal", f"{name}: {error}") from error
     return Goal(
         decode_draft(msgspec.json.encode(document.draft), name),
@@ -87,5 +88,5 @@ def decode_throttle(data: bytes, name: str) -> Throttle:
     """Decode a throttle, or raise Corrupt with the file name if the data is invalid."""
     try:
         return msgspec.json.decode(data, type=Throttle)
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("CorruptThrottle", f"{name}: {error}") from error

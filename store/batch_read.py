@@ -10,8 +10,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-import msgspec
-
+from core.decoding import DECODE_ERRORS
 from core.rpc.frame import Frame
 from objectd import wire
 from store.cluster import Target
@@ -98,7 +97,7 @@ class _BatchCall:
     def _store_results(self, frame: Frame, results: list[bytes | None]) -> None:
         try:
             sums = wire.decode_sums(frame.head)
-        except msgspec.MsgspecError:
+        except DECODE_ERRORS:
             return
         at = 0
         for number, (_, _, _, length), checksum in zip(

@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 
-import msgspec
-
 from core import checksum
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt, Unavailable
 from core.rpc.frame import Frame
 from objectd import wire
@@ -103,7 +102,7 @@ class HedgedRead:
     def _verifies(frame: Frame) -> bool:
         try:
             reply = wire.decode_blob_bytes(frame.head)
-        except msgspec.MsgspecError:
+        except DECODE_ERRORS:
             return False
         return checksum.sums_match(frame.body, reply.sums)
 

@@ -11,6 +11,7 @@ import msgspec
 import xxhash
 
 from core import limits
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt, Refused
 from objectd import wire
 from store import envelope, object_lock
@@ -159,7 +160,7 @@ def blobs_of(meta: bytes | memoryview) -> Iterator[Extent]:
     try:
         record = decode_object(envelope.decode_envelope(meta).record)
         entries = [record, *older_entries(record)]
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadRecord", f"cannot decode a record: {error}") from None
     return itertools.chain.from_iterable(
         entry.blobs() for entry in entries if isinstance(entry, ObjectRecord)

@@ -16,6 +16,7 @@ from datetime import UTC, datetime
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt, Refused
 
 GOVERNANCE = "GOVERNANCE"
@@ -193,7 +194,7 @@ def bucket_lock(bucket: Mapping[str, str]) -> BucketLock | None:
         return None
     try:
         lock = msgspec.json.decode(text, type=BucketLock)
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadLock", f"the bucket's object lock cannot be read: {error}") from None
     if lock.mode and lock.mode not in MODES:
         raise Corrupt("BadLock", f"unknown retention mode {lock.mode!r}")

@@ -21,6 +21,7 @@ from cryptography.exceptions import InvalidTag
 from core.auth import keyring as keys
 from core.auth.keyring import Keyring
 from core.auth.token import FINGERPRINT_BYTES, NONCE_BYTES
+from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, Refused
 from volume.cipher import KEY_BYTES
@@ -136,7 +137,7 @@ class StoreKeys:
                 rest[:NONCE_BYTES], rest[NONCE_BYTES:], _associated_data(key_id)
             )
             return msgspec.msgpack.decode(raw, type=_KeyRecord)
-        except (InvalidTag, msgspec.MsgspecError, ValueError):
+        except (InvalidTag, *DECODE_ERRORS, ValueError):
             raise Corrupt("BadKey", f"key {key_id} failed verification") from None
 
     def _wrap(self, key_id: str, record: _KeyRecord) -> bytes:

@@ -22,6 +22,7 @@ from computed.service import Service as ComputeService
 from core import limits
 from core.api.app import error_response
 from core.api.fault import JSON, Fault
+from core.decoding import DECODE_ERRORS
 from core.errors import RingstackError
 from core.http.server import Handler, Request, Response
 from core.rpc.service_server import caller_of
@@ -88,7 +89,7 @@ class Checker:
                 return error_response(Fault(403, "Run this check on the control plane node."))
             try:
                 return Response(200, [JSON], msgspec.json.encode(await self._respond(request)))
-            except msgspec.MsgspecError as error:
+            except DECODE_ERRORS as error:
                 return error_response(Fault(400, f"The request is malformed: {error}"))
             except RingstackError as error:
                 return error_response(Fault(503, error.message))

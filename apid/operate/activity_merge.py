@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from core.observability.audit_search import Page
 from core.observability.log_reader import Record
@@ -62,6 +63,6 @@ def decode_markers(marker: str) -> Markers:
     """Reverse `encode_markers`, or raise Refused."""
     try:
         return msgspec.json.decode(base64.urlsafe_b64decode(marker + "=="), type=Markers)
-    except (ValueError, msgspec.MsgspecError):
+    except (ValueError, *DECODE_ERRORS):
         text = "The marker is invalid. Start again from the newest events."
         raise Refused("BadMarker", text) from None

@@ -11,6 +11,7 @@ import contextlib
 import msgspec
 
 from apid.operate.space import Point
+from core.decoding import DECODE_ERRORS
 from core.installation import Installation
 
 FILE = "space.log"
@@ -22,7 +23,7 @@ def history(installation: Installation) -> list[Point]:
     points = []
     with contextlib.suppress(OSError):
         for line in (installation.data / FILE).read_bytes().splitlines()[-SAMPLES_MAX:]:
-            with contextlib.suppress(msgspec.MsgspecError, TypeError):
+            with contextlib.suppress(*DECODE_ERRORS, TypeError):
                 points.append(Point(*msgspec.json.decode(line, type=tuple[int, int, int])))
     return points
 

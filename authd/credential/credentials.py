@@ -16,6 +16,7 @@ from authd.tables.credential import CredentialRow
 from authd.vault import Vault
 from core.api.fault import Fault, bad_request, conflict, forbidden, not_found
 from core.auth.revocation import CREDENTIAL, USER
+from core.decoding import DECODE_ERRORS
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -87,7 +88,7 @@ def parse_ec2_blob(blob: str) -> Ec2Blob:
     """
     try:
         fields = msgspec.json.decode(blob)
-    except (msgspec.MsgspecError, RecursionError):
+    except DECODE_ERRORS:
         raise bad_request("Invalid blob in credential") from None
     if not isinstance(fields, dict) or not fields:
         raise bad_request("Expecting to find blob in credential.")

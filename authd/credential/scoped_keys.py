@@ -15,6 +15,7 @@ from authd.credential.credentials import SCOPED, DecryptedCredential
 from authd.vault import Vault
 from core.auth.identity import Identity
 from core.auth.key_scope import OPERATOR_ROLES, READER_ROLES, scope_policy
+from core.decoding import DECODE_ERRORS
 from core.sql import rows
 from core.sql.database import Connection
 
@@ -55,7 +56,7 @@ def parse(row: DecryptedCredential) -> ScopedKey | None:
         return None
     try:
         key = msgspec.json.decode(row["blob"], type=ScopedKey)
-    except (msgspec.MsgspecError, RecursionError):
+    except DECODE_ERRORS:
         return None
     return key if row["id"] == credentials.ec2_id(key.access) else None
 

@@ -20,6 +20,7 @@ from urllib.parse import quote, urlencode, urlsplit
 import msgspec
 
 from core.api.fault import Fault, unauthorized
+from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import Corrupt, Unavailable
 from core.http.external_client import ExternalClient
@@ -73,7 +74,7 @@ def load_providers(path: Path) -> dict[str, Provider]:
         return parse_providers(path.read_bytes())
     except FileNotFoundError:
         return {}
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadFile", f"{path}: {error}") from None
 
 

@@ -15,6 +15,7 @@ import msgspec
 from authd import revocations
 from authd.service import Service
 from core.auth import identity_wire as wire
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused, Unavailable
 from core.rpc.frame import Frame
 from core.rpc.link import FrameHandler, FrameServer, ServerConnection
@@ -90,7 +91,7 @@ class RevocationFeed:
                 reply: msgspec.Struct | None = await self._events(call)
             else:
                 reply = await self._lookups[frame.operation](frame.head)
-        except (msgspec.MsgspecError, KeyError):
+        except (*DECODE_ERRORS, KeyError):
             connection.reply(frame, wire.BAD)
         except Refused:
             connection.reply(frame, wire.ABSENT)

@@ -18,6 +18,7 @@ import msgspec
 from balancerd.agent import haproxy
 from balancerd.agent.haproxy import HaProxy
 from balancerd.contract import DRAINING, ERROR, ONLINE, Balancer, HostReport, HostState, Status
+from core.decoding import DECODE_ERRORS
 from core.errors import NotFound, RingstackError, Unavailable
 from core.observability import metric_catalog as metrics
 from networkd.agent.loop import AgentContext
@@ -86,7 +87,7 @@ class Balancers:
                         self._desired[key] = msgspec.json.decode(body, type=Balancer)
                         self._wake.wake()
                 seen, delay_s, last_message = state.version, RETRY_S, ""
-            except (RingstackError, msgspec.MsgspecError) as error:
+            except (RingstackError, *DECODE_ERRORS) as error:
                 if isinstance(error, NotFound):  # The host is new, or a load balancer has left it.
                     self._reported_problem = None
                     self._has_news.set()

@@ -9,6 +9,7 @@ import msgspec
 
 from blockd.agent.wire import OpenCall, RelayCall
 from core.checksummed_json import without_sum
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 
 log = logging.getLogger("ringstack.block")
@@ -35,7 +36,7 @@ def read_exports_file(path: Path) -> ExportsFile:
         return msgspec.json.decode(without_sum(path.read_bytes(), path.name), type=ExportsFile)
     except FileNotFoundError:
         return ExportsFile()
-    except (Corrupt, msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except (Corrupt, *DECODE_ERRORS) as error:
         damaged_path = path.with_suffix(".damaged")
         path.replace(damaged_path)
         log.error(

@@ -14,6 +14,7 @@ import msgspec
 from blockd.agent import wire
 from blockd.agent.export_manager import ExportManager
 from blockd.contract import ExportInfo, ExportRow, Limits
+from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import Full, RingstackError, Unavailable
 from core.rpc.frame import Frame
@@ -63,7 +64,7 @@ class RpcServer:
             argument = (
                 None if call_type is None else msgspec.msgpack.decode(call.head, type=call_type)
             )
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             log.warning("rejected a malformed call: %s", error)
             connection.reply(call, wire.BAD)
             return

@@ -36,6 +36,7 @@ from core.api.fields import Flag, ShortText, Uuid
 from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, length, matches, validate, wrapped
+from core.decoding import DECODE_ERRORS
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -468,7 +469,7 @@ def decode_record(url: str) -> Record:
     """
     try:
         record = msgspec.json.decode(base64.b64decode(url, validate=True), type=Record)
-    except (ValueError, msgspec.MsgspecError, RecursionError):
+    except (ValueError, *DECODE_ERRORS):
         raise bad_request("The backup record cannot be read.") from None
     texts = (record.id, record.volume_id, record.container, record.prefix)
     is_valid = (

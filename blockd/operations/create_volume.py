@@ -34,6 +34,7 @@ from core.api.fault import Fault, bad_request
 from core.api.fields import Integer
 from core.api.validation import between, validate
 from core.auth.service_token import is_service
+from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, NotFound
 from core.sql import rows
 from core.sql.database import Connection, changed
@@ -104,7 +105,7 @@ def root_snapshot(image: Image) -> str | None:
         disks = msgspec.json.decode(
             image.properties.get("block_device_mapping", "[]"), type=list[BlockDeviceMapping]
         )
-    except msgspec.MsgspecError:
+    except DECODE_ERRORS:
         return None  # Image properties are untrusted input.
     roots = [disk for disk in disks if disk.source_type == "snapshot" and disk.boot_index == 0]
     return roots[0].snapshot_id if roots else None

@@ -27,6 +27,7 @@ from cli.settings.file import SettingsFile
 from core.auth import keyring
 from core.auth.token import KEY_BYTES
 from core.backup_status import UNCHECKED_RESTORE, backup_directory
+from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, Refused
 from core.installation import CONFIG, RESTORING, Installation
 from core.real import RealEnv, make_directory, sync_directory, write_durably
@@ -359,7 +360,7 @@ class Restore:
     def _read_marker(self) -> _Marker:
         try:
             return msgspec.json.decode((self._target.data / RESTORING).read_bytes(), type=_Marker)
-        except (FileNotFoundError, msgspec.MsgspecError):
+        except (FileNotFoundError, *DECODE_ERRORS):
             return _Marker()
 
     def _existing_files(self) -> dict[str, Path]:

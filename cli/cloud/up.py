@@ -40,6 +40,7 @@ from cli.settings.desired import DesiredSettings
 from cli.settings.schema import Values
 from cli.upgrade.first_start import upgrade_node
 from core.auth import keyring
+from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, RingstackError, Unavailable
 from core.installation import (
     Installation,
@@ -200,7 +201,7 @@ def wait_for_leftovers(installation: Installation) -> None:
     """Wait for the daemons of a killed supervisor to exit."""
     try:
         states = msgspec.json.decode(installation.state_file.read_bytes(), type=list[DaemonState])
-    except (FileNotFoundError, msgspec.MsgspecError):
+    except (FileNotFoundError, *DECODE_ERRORS):
         return
     deadline = time.monotonic() + LEFTOVER_TIMEOUT_S
     for state in states:

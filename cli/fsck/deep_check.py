@@ -6,11 +6,10 @@ import asyncio
 from functools import partial
 from itertools import islice
 
-import msgspec
-
 from cli.fsck.ledger import Ledger
 from cli.fsck.survey import READ_CONCURRENCY, Survey, row_pages
 from core import checksum
+from core.decoding import DECODE_ERRORS
 from core.rpc.frame import Frame
 from objectd import wire
 from store.cluster import Target
@@ -43,7 +42,7 @@ async def _read_piece(survey: Survey, device: int, blob: bytes, number: int) -> 
 def _checksums_match(frame: Frame) -> bool:
     try:
         header = wire.decode_blob_bytes(frame.head)
-    except msgspec.MsgspecError:
+    except DECODE_ERRORS:
         return False
     return checksum.sums_match(frame.body, header.sums) and header.size == len(frame.body)
 

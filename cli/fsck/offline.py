@@ -11,10 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Self
 
-import msgspec
-
 from cli.fsck.findings import Report
 from cli.fsck.scratch_index import MemoryBudget, ScratchIndex
+from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, Corrupt, NotFound
 from core.installation import Installation
 from core.real import RealDisk, RealEnv, sync_directory
@@ -88,7 +87,7 @@ class OfflineDevices:
         for ring_device in self.local_devices:
             try:
                 self.devices[ring_device.id] = self._open(ring_device)
-            except (Corrupt, Conflict, OSError, msgspec.MsgspecError) as error:
+            except (Corrupt, Conflict, OSError, *DECODE_ERRORS) as error:
                 self._report.add_finding("away", f"{ring_device.name}: {error}")
 
     def _open(self, ring_device: RingDevice) -> Device:

@@ -9,11 +9,10 @@ from __future__ import annotations
 import contextlib
 from typing import NamedTuple
 
-import msgspec
-
 from cli.fsck.ledger import Ledger
 from cli.fsck.shard_check import containers_in, is_stale
 from cli.fsck.survey import Survey
+from core.decoding import DECODE_ERRORS
 from core.errors import RingstackError
 from objectd import wire
 from objectd.maintenance_wire import ReferencingRecord
@@ -28,7 +27,7 @@ class _Container(NamedTuple):
 
 def record_pages(ledger: Ledger, row: ReferencingRecord) -> None:
     """Add a record's page references to the ledger, and the record itself if it is a page."""
-    with contextlib.suppress(msgspec.MsgspecError):  # The blob check reports such a record.
+    with contextlib.suppress(*DECODE_ERRORS):  # The blob check reports such a record.
         record = _decode(row.meta)
         for page in _references(record):
             ledger.add_page_reference(row.range_id, row.name, page.id)

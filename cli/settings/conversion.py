@@ -14,6 +14,7 @@ import msgspec
 from cli.settings import schema
 from cli.settings.file import SettingsFile
 from cli.settings.schema import SETTINGS, Values
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from core.installation import Config, Installation
 from core.real import make_directory, sync_directory, write_durably
@@ -61,7 +62,7 @@ def _old_files(installation: Installation) -> dict[Path, str]:
 def _read_old_file(path: Path, table: str) -> msgspec.Struct:
     try:
         return msgspec.json.decode(path.read_bytes(), type=schema.TABLES[table].struct)
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Refused("BadSettings", f"{path}: {error}") from None
 
 

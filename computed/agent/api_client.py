@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from computed.contract import DesiredHostState, Domain, FirmwareVariables, HostReport
+from core.decoding import DECODE_ERRORS
 from core.errors import NotFound, Unavailable
 from core.http.client import Reply
 from core.installation import Installation
@@ -78,7 +79,7 @@ class ComputeApiClient:
         reply = await self._call("GET", self._path + query, wait_s=wait_s)
         try:
             desired = msgspec.json.decode(reply.body, type=DesiredHostState)
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             raise Unavailable("Compute", f"the desired state cannot be decoded: {error}") from None
         check_server_ids(desired)
         return (
@@ -105,7 +106,7 @@ class ComputeApiClient:
         reply = await self._call("GET", f"{self._path}/firmware/{server_id}")
         try:
             return msgspec.json.decode(reply.body, type=FirmwareVariables).variables
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             raise Unavailable(
                 "Compute", f"the firmware response cannot be decoded: {error}"
             ) from None

@@ -30,6 +30,7 @@ from computed.agent.readings import (
     enabled_readings,
     server_readings,
 )
+from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
 from core.installation import Installation
@@ -84,7 +85,7 @@ class MetricApiClient:
             raise Unavailable("Metric", message)
         try:
             return msgspec.json.decode(reply.body, type=Settings)
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             raise Unavailable(
                 "Metric", f"the Metric API response cannot be decoded: {error}"
             ) from None

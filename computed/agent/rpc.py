@@ -18,6 +18,7 @@ import msgspec
 from computed.agent.console_relay import ConsoleConnections
 from computed.agent.freezer import Freezer
 from computed.contract import Hypervisor
+from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import NotFound, Refused, RingstackError
 from core.http.message import Request, Response
@@ -132,7 +133,7 @@ async def listen(
 def _decode_password(raw: bytes) -> Password:
     try:
         return msgspec.json.decode(raw, type=Password)
-    except msgspec.MsgspecError:
+    except DECODE_ERRORS:
         raise Refused(
             "BadSecret", "the request does not contain a valid user and password"
         ) from None

@@ -25,6 +25,7 @@ from computed.tables.server import ServerRow
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
+from core.decoding import DECODE_ERRORS
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -100,7 +101,7 @@ class HostAgentApi:
         host = _authorized_host(call)
         try:
             report = msgspec.json.decode(call.raw, type=HostReport)
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             raise bad_request(f"The report is malformed: {error}") from None
         if not host or len(host) > HOST_CHARS or report.capacity.memory_mb < 0:
             raise bad_request("The host name or the reported capacity is invalid.")
@@ -132,7 +133,7 @@ class HostAgentApi:
         _authorized_host(call)  # Reject unauthorized callers before parsing the body.
         try:
             uefi_state = msgspec.json.decode(call.raw, type=FirmwareVariables)
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             raise bad_request(f"The request body is malformed: {error}") from None
         async with self._database.write() as db:
             server_id = await _server_id_on_caller_host(db, call)

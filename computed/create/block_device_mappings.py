@@ -11,6 +11,7 @@ from computed.errors import invalid, invalid_mapping
 from computed.server_request import BlockDevice
 from computed.server_schemas import BlockDeviceMapping, block_device_of
 from core.api.validation import validate
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from imaged.image_api import Image
 
@@ -54,7 +55,7 @@ def image_mappings(image: Image | None) -> list[BlockDevice]:
                 mapping |= {"uuid": definition.snapshot_id, "source_type": "snapshot"}
                 # Apply the same rules as to a request's mappings.
                 devices.append(block_device_of(validate(mapping, BlockDeviceMapping, "mapping")))
-    except (msgspec.MsgspecError, Refused) as error:
+    except (*DECODE_ERRORS, Refused) as error:
         raise invalid_mapping(f"in the image's mapping: {error}") from None
     return devices
 

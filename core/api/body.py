@@ -6,6 +6,8 @@ from typing import Any
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
+
 DEPTH_MAX = 100  # Maximum nesting of objects and lists.
 # Decoding holds the interpreter lock for up to half a microsecond per value.
 VALUES_MAX = 200_000
@@ -38,7 +40,7 @@ def decode_json(raw: bytes) -> Any:
         raise ValueError("the JSON has too many values")
     try:
         document = msgspec.json.decode(raw)
-    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
+    except DECODE_ERRORS:
         raise ValueError("the text is not valid JSON") from None
     if raw.count(b"[") + raw.count(b"{") > DEPTH_MAX and _is_deep(document):
         raise ValueError("the JSON is nested too deeply")

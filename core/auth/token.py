@@ -18,6 +18,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from core.auth.identity import Identity
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 
 PREFIX = "rs1."
@@ -175,7 +176,7 @@ def decrypt_identity(keys: Mapping[bytes, Key], token: str, prefix: str = PREFIX
         payload = _decoder.decode(
             key.cipher.decrypt(nonce, encrypted[FINGERPRINT_BYTES + NONCE_BYTES :], prefix.encode())
         )
-    except (InvalidTag, ValueError, msgspec.DecodeError):
+    except (InvalidTag, ValueError, *DECODE_ERRORS):
         raise Refused("BadToken", "the token failed verification") from None
     return _identity(payload)
 

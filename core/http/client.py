@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 import httptools
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Unavailable, describe
 from core.http.message import header_text
 from core.observability.trace import Span
@@ -41,7 +42,7 @@ class Reply(NamedTuple):
         """Return the decoded JSON body, or None if the body is not JSON."""
         try:
             return msgspec.json.decode(self.body)
-        except (msgspec.MsgspecError, UnicodeDecodeError):
+        except DECODE_ERRORS:
             return None
 
 

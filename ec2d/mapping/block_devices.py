@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import NotFound, Refused
 from core.json_types import JsonObject
 from ec2d.mapping import ids, records
@@ -82,7 +83,7 @@ def image_disks(image: JsonObject) -> list[JsonObject]:
         disks = msgspec.json.decode(
             image.get("block_device_mapping") or "[]", type=list[JsonObject]
         )
-    except msgspec.MsgspecError:  # The owner can store any text. Nova rejects it at launch.
+    except DECODE_ERRORS:  # The owner can store any text. Nova rejects it at launch.
         return []
     return [
         disk | {"name": _device_of(str(disk.get("tag")), str(disk.get("device_name")))}

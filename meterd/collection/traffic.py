@@ -14,6 +14,7 @@ from authd.tables import project as identity
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
+from core.decoding import DECODE_ERRORS
 from core.sql import rows
 from core.telemetry.traffic import REPORT_BYTES_MAX, BucketTraffic, Report
 from meterd.collection.host_calls import AHEAD_US_MAX, RULE, authorize_host
@@ -50,7 +51,7 @@ class TrafficCalls:
         authorize_host(call)
         try:
             report = msgspec.json.decode(call.raw, type=Report)
-        except (msgspec.MsgspecError, UnicodeDecodeError):
+        except DECODE_ERRORS:
             raise bad_request("The report could not be parsed.") from None
         if report.taken_us > self._service.now_us() + AHEAD_US_MAX:
             raise bad_request("The report timestamp is in the future.")

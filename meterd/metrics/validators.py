@@ -19,6 +19,7 @@ import msgspec
 from core.api.body import VALUES_MAX, has_too_many_values
 from core.api.call import ApiRequest
 from core.api.fault import Fault
+from core.decoding import DECODE_ERRORS
 from meterd.metrics.fault import InputFault, MetricFault, invalid_value
 from meterd.metrics.times import parse_timespan
 
@@ -43,7 +44,7 @@ def body_of(call: ApiRequest, kind: str = JSON_TYPE) -> Any:
         raise Fault(413, f"A request body may have at most {VALUES_MAX} values.")
     try:
         return msgspec.json.decode(call.raw)
-    except (msgspec.DecodeError, RecursionError) as error:
+    except DECODE_ERRORS as error:
         reason = "Expected object or value" if not call.raw.strip() else str(error)
         description = {"cause": "Unable to decode body", "reason": reason, "detail": []}
         raise MetricFault(400, description) from None

@@ -18,6 +18,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, forbidden
 from core.api.route import PUBLIC, Route
 from core.cooperative_yield import iterate_cooperatively, yield_to_others
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from core.timestamps import format_with_offset
 from meterd.contract import Incoming
@@ -291,7 +292,7 @@ class Prometheus:
             raise forbidden("A node can only act on its own behalf.")
         try:
             scrape = msgspec.json.decode(call.raw, type=Scrape)
-        except (msgspec.MsgspecError, UnicodeDecodeError):
+        except DECODE_ERRORS:
             raise QueryError("the request body could not be parsed", BAD_DATA) from None
         if len(scrape.series) > SERIES_MAX:
             raise QueryError(f"a node can have at most {SERIES_MAX} series", BAD_DATA)

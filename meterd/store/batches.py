@@ -21,6 +21,7 @@ from urllib.parse import quote, unquote
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, RingstackError
 from core.telemetry.batches import digest
@@ -179,7 +180,7 @@ class RingBatches:
         body = await self._body(container, name)
         try:
             batches = msgspec.msgpack.decode(body, type=list[tuple[str, bytes]])
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        except DECODE_ERRORS as error:
             raise Corrupt("BadBatches", f"{name} of {container} cannot be read: {error}") from None
         for batch_name, _ in batches:
             Label.parse(batch_name)

@@ -6,6 +6,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import NotFound, Unavailable
 from core.http.client import Reply
 from core.rpc.service_client import ServiceLink
@@ -46,7 +47,7 @@ class ApiClient:
         )
         try:
             return msgspec.json.decode(reply.body, type=HostState)
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             raise Unavailable(
                 "Networking", f"the Networking API returned an invalid response: {error}"
             ) from None

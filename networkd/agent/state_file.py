@@ -10,6 +10,7 @@ from pathlib import Path
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.real import write_durably
 from networkd.contract import HostState, RetainedPort
 from networkd.plan.retained_ports import local_part, unlisted_ports, with_retained
@@ -38,7 +39,7 @@ class StateFile:
             self._local_state = (
                 msgspec.json.decode(self._raw, type=HostState) if self._raw else EMPTY_STATE
             )
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             log.error("%s cannot be read: %s", path, error)
 
     def merge_retained(self, state: HostState) -> HostState:

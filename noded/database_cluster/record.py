@@ -12,6 +12,7 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from core import node_ports
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from core.installation import Installation, database_url
 from core.node_ports import node_port
@@ -69,7 +70,7 @@ def read_record(installation: Installation) -> Record | None:
         return msgspec.json.decode(path.read_bytes(), type=Record)
     except FileNotFoundError:
         return None
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadFile", f"{path}: {error}: restore the file from a backup") from None
 
 

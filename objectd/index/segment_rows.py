@@ -7,8 +7,7 @@ import itertools
 from collections.abc import AsyncGenerator
 from typing import NamedTuple
 
-import msgspec
-
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from objectd import wire
 from objectd.device import Device
@@ -84,7 +83,7 @@ async def read_indexed_record(device: Device, indexed: IndexedRecord) -> Verifie
             return None
         if not records.body_matches(header, head, body):
             return None
-    except (Corrupt, msgspec.MsgspecError):
+    except (Corrupt, *DECODE_ERRORS):
         return None
     except OSError as error:
         if not device.damage.record_read_error(error):

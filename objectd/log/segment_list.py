@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from core.checksummed_json import with_sum, without_sum
+from core.decoding import DECODE_ERRORS
 from core.env import Disk
 from core.errors import Corrupt
 from core.reserved_space import NO_ROOM
@@ -69,7 +70,7 @@ def missing_regions(disk: Disk, sizes: Mapping[int, int]) -> list[LogPosition]:
         if data is None:
             return []
         segment_list = msgspec.json.decode(without_sum(data, PATH), type=SegmentList)
-    except (Corrupt, msgspec.MsgspecError):
+    except (Corrupt, *DECODE_ERRORS):
         return [LogPosition(0, 0, 0)]
     sealed_since = range(segment_list.active, max(sizes)) if segment_list.active else ()
     minimum_sizes = dict.fromkeys([*segment_list.segments, *sealed_since], 1)

@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from core.limits import MIB
 from objectd.device import Device
@@ -271,7 +272,7 @@ def _load_position(device: Device) -> ScrubPosition:
         position = (
             ScrubPosition() if stored is None else msgspec.json.decode(stored, type=ScrubPosition)
         )
-    except (OSError, msgspec.MsgspecError):
+    except (OSError, *DECODE_ERRORS):
         position = ScrubPosition()
     device.damage.scrub_rounds = position.rounds
     return position

@@ -12,9 +12,8 @@ import logging
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-import msgspec
-
 from core.checksum import blocks_around, sums_match
+from core.decoding import DECODE_ERRORS
 from core.env import Buffer, Env
 from core.errors import Corrupt
 from core.limits import FRAME_BYTES_MAX, SUM_BLOCK_BYTES
@@ -118,7 +117,7 @@ class BlobCalls:
             try:
                 blob_part = await self._read_blob(device, message, row)
                 break
-            except (OSError, Corrupt, msgspec.MsgspecError) as error:
+            except (OSError, Corrupt, *DECODE_ERRORS) as error:
                 if device.blob(message.blob, message.fragment) != row:
                     continue  # Compaction moved the record meanwhile.
                 if not isinstance(error, OSError) or device.damage.record_read_error(
@@ -185,7 +184,7 @@ class BlobCalls:
             return
         try:
             head = await self._read_head(device, message.blob, message.fragment, row)
-        except (OSError, Corrupt, msgspec.MsgspecError):
+        except (OSError, Corrupt, *DECODE_ERRORS):
             # A regular read will report the actual error.
             connection.reply(call, wire.ABSENT)
             return
@@ -221,7 +220,7 @@ class BlobCalls:
             row = device.blob(blob, fragment)
             part = b""
             if row is not None and start + length <= row.body_bytes:
-                with contextlib.suppress(OSError, Corrupt, msgspec.MsgspecError):
+                with contextlib.suppress(OSError, Corrupt, *DECODE_ERRORS):
                     message = wire.GetBlob(blob, fragment, start, length)
                     head, data = await self._read_blob(device, message, row)
                     part = bytes(data[start - head.start : start - head.start + length])

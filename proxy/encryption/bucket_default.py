@@ -7,6 +7,7 @@ from functools import lru_cache
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from proxy.encryption.envelope import AES256, Method, kms_key_name
 
@@ -50,7 +51,7 @@ def default_encryption_of(attributes: Mapping[str, str]) -> BucketEncryption | N
 def _decode_cached(text: str) -> BucketEncryption:
     try:
         return _decode(text)
-    except msgspec.MsgspecError:
+    except DECODE_ERRORS:
         raise Corrupt(
             "BadDefault", "a container's encryption configuration cannot be read"
         ) from None

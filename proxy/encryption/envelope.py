@@ -17,6 +17,7 @@ from typing import NamedTuple
 import msgspec
 from cryptography.exceptions import InvalidTag
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from proxy.encryption.chunks import DATA_KEY_BYTES, NONCE_BYTES, SALT_BYTES, Layout, derive_cipher
 from store.record import ObjectName
@@ -121,7 +122,7 @@ def envelope_of(attributes: Mapping[str, str]) -> EncryptionEnvelope | None:
 def _decode_cached(text: str) -> EncryptionEnvelope:
     try:
         return _decode(binascii.a2b_base64(text, strict_mode=True))
-    except (binascii.Error, msgspec.MsgspecError):
+    except (binascii.Error, *DECODE_ERRORS):
         raise Corrupt("BadSeal", "a record's encryption metadata cannot be read") from None
 
 

@@ -18,6 +18,7 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from core.auth import keyring
+from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, Refused, Unavailable
 from proxy.encryption.chunks import SALT_BYTES
@@ -196,7 +197,7 @@ class StoredKeys:
                 wrapped.master, wrapped.sealed, _associated_data(name)
             )
             return _decode_key(unwrapped)
-        except msgspec.MsgspecError:
+        except DECODE_ERRORS:
             raise Corrupt("BadKey", f"key {name!r} cannot be read") from None
 
     async def _write(self, name: str, key: NamedKey, old: StoredObject | None) -> NamedKey:

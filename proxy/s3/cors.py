@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from core.http.server import header_text, is_header_name
 from proxy.s3.errors import S3Error, invalid_argument
@@ -141,7 +142,7 @@ def rules_of(attributes: Mapping[str, str]) -> tuple[Rule, ...]:
 def _decode_rules(text: str) -> tuple[Rule, ...]:
     try:
         return msgspec.json.decode(text, type=tuple[Rule, ...])
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadRules", f"CORS rules cannot be read: {error}") from None
 
 

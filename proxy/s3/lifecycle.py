@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from proxy.s3 import storage_class, tagging
 from proxy.s3.errors import S3Error, invalid_argument
@@ -297,5 +298,5 @@ def rules_of(attributes: Mapping[str, str]) -> tuple[Rule, ...]:
 def _decode_rules(text: str) -> tuple[Rule, ...]:
     try:
         return msgspec.json.decode(text, type=tuple[Rule, ...])
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadRules", f"lifecycle rules cannot be read: {error}") from None

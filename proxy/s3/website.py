@@ -16,6 +16,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.xml import Node, document, element
@@ -147,7 +148,7 @@ def website_of(attributes: Mapping[str, str]) -> Website | None:
 def _decode_website(text: str) -> Website:
     try:
         return msgspec.json.decode(text, type=Website)
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadWebsite", f"the website configuration cannot be read: {error}") from None
 
 

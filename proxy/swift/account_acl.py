@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from proxy.swift.errors import SwiftError
 
 ATTRIBUTE = "swift:access"
@@ -39,7 +40,7 @@ def normalize(text: str) -> str:
         return ""
     try:
         document = msgspec.json.decode(text)
-    except (msgspec.DecodeError, RecursionError):
+    except DECODE_ERRORS:
         raise invalid_acl(f"Syntax error in input ({text!r})", text) from None
     if not isinstance(document, dict):
         raise invalid_acl(f"Syntax error in input ({text!r})", text)

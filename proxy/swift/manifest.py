@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from core.api.body import has_too_many_values
+from core.decoding import DECODE_ERRORS
 from proxy.large_objects import Segment
 from proxy.swift import ranges
 from proxy.swift.condition import plain_etag
@@ -55,7 +56,7 @@ def parse(body: bytes, manifest_location: tuple[str, str]) -> list[ManifestItem]
         raise too_many
     try:
         items = msgspec.json.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except DECODE_ERRORS:
         raise SwiftError(400, "Manifest must be valid JSON.\n") from None
     if not isinstance(items, list):
         raise SwiftError(400, "Manifest must be a list.\n")

@@ -10,6 +10,7 @@ from typing import Annotated, Literal, TypeVar
 import msgspec
 from msgspec import Meta
 
+from core.decoding import DECODE_ERRORS
 from queued.sns.errors import invalid
 
 RETRY_TIME_S_MAX = 3600
@@ -126,7 +127,7 @@ def _decode(text: str, kind: type[T]) -> T:
         raise invalid(f"DeliveryPolicy: The policy is longer than {POLICY_CHARS_MAX} characters")
     try:
         return msgspec.json.decode(text or "{}", type=kind, strict=False)
-    except msgspec.DecodeError as error:
+    except DECODE_ERRORS as error:
         raise invalid(f"DeliveryPolicy: {str(error)[:256]}") from None
 
 

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from core.api.query_protocol import QueryFault
+from core.decoding import DECODE_ERRORS
 from queued.aws.message_attributes import attributes_size, is_valid_token, parse_attributes
 from queued.aws.protocol import items, pairs
 from queued.engine.payload import Attribute
@@ -138,7 +139,7 @@ def _attributes(raw: Mapping[str, Any]) -> dict[str, Attribute]:
 def _number_array(name: str, value: bytes) -> Attribute:
     try:
         msgspec.json.decode(value, type=list[float])
-    except msgspec.DecodeError:
+    except DECODE_ERRORS:
         raise _invalid_value(
             f"The message attribute '{name}' is not an array of numbers."
         ) from None

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from core.api.query_protocol import QueryFault
+from core.decoding import DECODE_ERRORS
 
 
 def invalid(detail: str) -> QueryFault:
@@ -23,5 +24,5 @@ def parse_json(text: str | bytes) -> Any:
     """Return a JSON document's value, or None if the document is malformed."""
     try:
         return msgspec.json.decode(text)
-    except (msgspec.DecodeError, RecursionError):
+    except DECODE_ERRORS:
         return None

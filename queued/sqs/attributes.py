@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from core.api.query_protocol import QueryFault
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from proxy.accounts import Accounts
 from queued.aws.accounts import Arn, parse_arn
@@ -166,7 +167,7 @@ def _normalized(name: str, value: object) -> str:
 def _normalized_allow_policy(text: str) -> str:
     try:
         policy = msgspec.json.decode(text, type=_AllowPolicy)
-    except msgspec.DecodeError as error:
+    except DECODE_ERRORS as error:
         raise invalid_parameter(ALLOW_POLICY, text, f"{error}.") from None
     if (policy.redrive_permission == "byQueue") != bool(policy.source_queue_arns):
         reason = "sourceQueueArns is required for byQueue, and is not allowed otherwise."
@@ -188,7 +189,7 @@ def _dead_letter_target(
 
     try:
         policy = msgspec.json.decode(text, type=_RedrivePolicy)
-    except msgspec.DecodeError:
+    except DECODE_ERRORS:
         raise invalid("Redrive policy is not a valid JSON map.") from None
     if policy.dead_letter_target_arn is None:
         raise invalid("Redrive policy does not contain mandatory attribute: deadLetterTargetArn.")

@@ -11,6 +11,7 @@ import msgspec
 
 from core.api.body import has_too_many_values
 from core.api.query_protocol import COMMON_PARAMETER, QueryFault, Repeated
+from core.decoding import DECODE_ERRORS
 from core.errors import RingstackError
 from core.http.message import Request, Response
 from queued.aws import protocol
@@ -136,7 +137,7 @@ def parse_request(request: Request, body: bytes) -> tuple[str, Parameters]:
             raise QueryFault("SerializationException", "The request body has too many values.")
         try:
             values = msgspec.json.decode(body or b"{}", type=dict)
-        except (ValueError, msgspec.DecodeError, RecursionError):
+        except (ValueError, *DECODE_ERRORS):
             text = "The request body is not a valid JSON object."
             raise QueryFault("SerializationException", text) from None
         return target.decode("latin-1").removeprefix("AmazonSQS."), Parameters(values)

@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from stackd.fault import TemplateFault
 from stackd.template.functions import replace_all
 from stackd.template.hot import check_limits
@@ -138,7 +139,7 @@ def select(resolver: Resolver, raw: Any, location: str, *, is_heat: bool = False
                 return collection[int(selector)]
             if is_heat:
                 return ""
-    except (ValueError, msgspec.DecodeError):
+    except (ValueError, *DECODE_ERRORS):
         pass
     raise TemplateFault(f"there is no value at {selector!r:.40}", location)
 

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from stackd.fault import TemplateFault
 from stackd.template.hot import did_you_mean
 
@@ -279,7 +280,7 @@ def value_at_path(value: Any, path: Sequence[Any], count: Callable[[int, str], N
             count(len(value) // DECODED_CHARS, str(step))
             try:
                 value = msgspec.json.decode(value)
-            except msgspec.MsgspecError:
+            except DECODE_ERRORS:
                 return None
         value = _child(value, step)
     return value

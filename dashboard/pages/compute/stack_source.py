@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import msgspec
 import yaml
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from dashboard.form_body import Upload
 
@@ -61,7 +62,7 @@ def merge_files(kept_files: Iterable[str], uploads: Sequence[Upload]) -> dict[st
     """
     try:
         files = dict(msgspec.json.decode(entry, type=tuple[str, str]) for entry in kept_files)
-    except msgspec.MsgspecError:
+    except DECODE_ERRORS:
         raise Refused("BadForm", "The form's list of files is malformed.") from None
     return files | dict(uploads)
 

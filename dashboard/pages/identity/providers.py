@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
@@ -166,7 +167,7 @@ async def change_mapping(context: PageRequest) -> Response:
     """Replace a mapping's rules. The new rules apply from the next login."""
     try:
         rules = msgspec.json.decode(context.field("rules"))
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         return await mapping(context, f"Invalid JSON: {error}")
     path = path_of("mapping", context.path_params["mapping"])
     body = {"mapping": {"rules": rules}}

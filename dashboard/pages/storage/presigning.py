@@ -8,6 +8,7 @@ from __future__ import annotations
 import msgspec
 
 from core.auth.s3_signature import FOR_ORIGIN, Account, path_of, signed_url
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from core.http.message import Response
 from dashboard.pages.storage.s3_client import get_or_create_account
@@ -49,7 +50,7 @@ async def sign(context: PageRequest) -> Response:
     try:
         raw = await context.request.body.read_all(256 * 1024)
         presign_requests = msgspec.json.decode(raw, type=list[PresignRequest])
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Refused("BadRequest", f"Invalid upload list: {error}") from None
     if len(presign_requests) > SIGNED_MAX or any(not _is_upload(item) for item in presign_requests):
         raise Refused("BadRequest", "Only uploads can be signed, at most 100 per request.")

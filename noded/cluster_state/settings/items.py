@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from core.installation import GENERATED_CERTIFICATE, Config
 from core.settings.log import LogSettings
@@ -87,7 +88,7 @@ def with_settings(config: Config, values: Values) -> Config:
     for name in values.keys() & SETTINGS:
         try:
             fields |= _decode(config, name, values[name])
-        except msgspec.MsgspecError as error:
+        except DECODE_ERRORS as error:
             raise Refused("BadSettings", str(error)) from None
     return msgspec.structs.replace(config, **fields)
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, Corrupt, Unavailable
 from core.installation import Installation, identity_url
 from core.real import RealEnv
@@ -52,7 +53,7 @@ def read_rows(installation: Installation) -> Entries:
         return msgspec.json.decode(path.read_bytes(), type=Entries)
     except FileNotFoundError:
         return {}
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadFile", f"{path}: {error}: delete the file to rebuild it") from None
 
 

@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, Corrupt
 from core.format_record import is_active
 from core.installation import Installation
@@ -93,7 +94,7 @@ def read_state(installation: Installation) -> State | None:
         return msgspec.json.decode(path.read_bytes(), type=State)
     except FileNotFoundError:
         return None
-    except msgspec.MsgspecError as error:
+    except DECODE_ERRORS as error:
         raise Corrupt("BadFile", f"{path}: {error}: delete the file to fetch it again") from None
 
 
@@ -112,7 +113,7 @@ def read_status(installation: Installation) -> Status:
     """Return the result of the last synchronization, which is empty if there was none."""
     try:
         return msgspec.json.decode(_status_path(installation).read_bytes(), type=Status)
-    except (FileNotFoundError, msgspec.MsgspecError):
+    except (FileNotFoundError, *DECODE_ERRORS):
         return Status()
 
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from noded.cluster_state.settings.items import CERTIFICATE, FEDERATION
 
@@ -32,7 +33,7 @@ def check_file(name: str, content: bytes) -> None:
                 parse_prices(content.decode())
         else:
             _check_policy(content)
-    except (msgspec.MsgspecError, ValueError) as error:
+    except (*DECODE_ERRORS, ValueError) as error:
         raise Refused("BadSettings", str(error)) from None
 
 
