@@ -208,7 +208,11 @@ class Log:
         segment = self.active
         offset += records.mark_bytes(len(group))
         for pending in group:
-            pending.done(LogPosition(segment, offset, pending.length))
+            try:
+                pending.done(LogPosition(segment, offset, pending.length))
+            except Exception as error:  # The later records are acknowledged, and must be indexed.
+                context = {"message": "the callback of a log record failed", "exception": error}
+                asyncio.get_running_loop().call_exception_handler(context)
             offset += pending.length
 
     def _roll_back_group(
@@ -448,7 +452,8 @@ class Log:
                 raise
         end = min([end, *torn])
         if end < file.size and scanner.lost_last_mark is not None:
-            end = min(end, scanner.lost_last_mark)  # No scan could locate a part of that group.
+            # No scan could locate a part of that group, and all of it may have been acknowledged.
+            return None
         return None if end < group_end and _has_data_after(file, group_end) else end
 
     def scan(

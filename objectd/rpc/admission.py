@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import TypeVar
 
+from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from core.limits import MIB
 from core.rpc.frame import Frame
@@ -13,6 +15,8 @@ from objectd import change_wire, maintenance_wire, wire
 from objectd.device import FULL_RESERVE_BYTES, Device
 from objectd.index.interface import BAD_ROW
 from objectd.index.rows import RegisterRow
+
+log = logging.getLogger("ringstack.objectd")
 
 Sink = TypeVar("Sink", bound=ReplySink)
 
@@ -40,13 +44,16 @@ _VOTES = frozenset(
 def run_call(
     handler: Callable[[Device, Sink, Frame], None], device: Device, connection: Sink, call: Frame
 ) -> None:
-    """Run a call on a device, and fail it if the index is damaged.
+    """Run a call on a device, and fail it if it is malformed or the index is damaged.
 
-    A call that resumes after a write must also use this function. An exception in the write's
-    callback would keep the other records of its group out of the index.
+    A call that resumes after a write must also use this function. After an exception in the
+    write's callback, the caller would get no reply.
     """
     try:
         handler(device, connection, call)
+    except DECODE_ERRORS as error:
+        log.warning("rejected a malformed call: %s", error)
+        connection.reply(call, wire.BAD)
     except Corrupt as error:
         if error.code != BAD_ROW:
             raise

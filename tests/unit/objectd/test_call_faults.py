@@ -19,6 +19,7 @@ from objectd import wire
 from objectd.index import hidden_counts, listing
 from objectd.index.interface import BAD_ROW
 from objectd.index.memory import MemoryIndex
+from objectd.log.record import FENCE
 from objectd.log.writer import segment_path
 from objectd.rpc import ring as ring_calls
 from ring.build import build
@@ -314,5 +315,26 @@ def test_series_is_not_promised_below_a_floor_or_a_fence() -> None:
         assert await status_of(node, WRITES["series"]) == wire.REFUSED
         await node.call(wire.FENCE, (RANGE, 1, ANY))
         assert await status_of(node, WRITES["series"]) == wire.STALE
+
+    run(main)
+
+
+def test_malformed_head_is_rejected_after_the_fence_is_written() -> None:
+    async def main(world: World) -> None:
+        node = await filled_node(world)
+        call = (wire.ACCEPT_ALL, wire.AcceptAll([wire.encode(ACCEPT), b"junk"]), BODY)
+        assert await status_of(node, call) == wire.BAD
+
+    run(main)
+
+
+def test_failing_callback_keeps_no_other_record_out_of_the_index() -> None:
+    async def main(world: World) -> None:
+        device, stage = (await filled_node(world)).device, (1).to_bytes(4, "big")
+        indexed = world.loop.create_future()
+        device.write(FENCE, b"x" * 16, stage, (), lambda _: [].pop())
+        device.write(FENCE, b"y" * 16, stage, (), indexed.set_result)
+        assert await asyncio.wait_for(indexed, 60) is None
+        assert "empty list" in str(world.loop.failures.pop())
 
     run(main)
