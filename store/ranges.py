@@ -198,9 +198,12 @@ class Ranges:
         raise_if_stale(replies)
         pages = decoded_pages(replies, summary)
         for position, page in pages.items():
-            if position not in confirming and majority.is_met_by(
-                [p for p, other in pages.items() if other.digest == page.digest]
-            ):
+            agreeing = [p for p, other in pages.items() if other.digest == page.digest]
+            if position not in confirming and majority.is_met_by(agreeing):
+                # A damaged row makes digests differ, but a sole replica agrees with itself.
+                unconfirmed = page.rows if len(agreeing) == 1 else ()
+                if any(row.flags & wire.DAMAGED and not row.witness for row in unconfirmed):
+                    return None
                 return page
         return None
 

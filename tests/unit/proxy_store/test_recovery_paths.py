@@ -15,6 +15,7 @@ from core.limits import STRIPE_BYTES
 from core.rpc.link import Link
 from objectd import wire
 from sim.changes import Watchers
+from sim.cluster import SimCluster
 from sim.version_pages import check_pages
 from store import capacity, names, pending_changes
 from store.body import BodyWriter
@@ -442,3 +443,20 @@ def test_lost_part_of_a_history_is_damage_and_not_a_deletion(count: int, length:
             await store.get_object(KEY, version_id=oldest)
 
     on_cloud(scenario)
+
+
+def test_sole_replica_does_not_list_a_damaged_object_as_a_folder() -> None:
+    async def main(world: World) -> None:
+        cloud = Cloud(world.loop)
+        cloud.cluster = SimCluster(world.loop, 1, world.faults, nodes=1, copies=1, repairing=False)
+        cloud.cluster.start()
+        await cloud.store.create_container(A, C, policy=None, change={})
+        await cloud.put("folder/o", b"needle")
+        cloud.corrupt(0, b"needle")
+        await cloud.cluster.nodes[0].run_scrub()
+        page = await cloud.store.list_objects(A, C, ListQuery(delimiter="/"))
+        assert [row.name for row in page.rows] == ["folder/"]
+        with pytest.raises(Unavailable):
+            await cloud.store.list_objects(A, C, ListQuery())
+
+    run(main)
