@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, settings
 
+from authd.identity import password
 from tests.support.postgres import PostgresServer
 from tests.support.row_checks import checked_writes
 from tests.support.xdist_scheduling import ByFile
@@ -55,3 +56,12 @@ def postgres() -> Iterator[PostgresServer]:
     server = PostgresServer()
     yield server
     server.stop()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _cheap_password_hashes(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Lower argon2's cost. The security tests and clouds of real processes keep the default."""
+    with pytest.MonkeyPatch.context() as patch:
+        if request.path.parent.name != "security":
+            patch.setattr(password, "MEMORY_KIB", password.MEMORY_KIB // 16)
+        yield

@@ -21,12 +21,11 @@ def freeze_live_objects() -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    thresholds = gc.get_threshold()
     gc.set_threshold(200_000)  # Importing the test modules creates little garbage.
     try:
         return (yield)
     finally:
-        gc.set_threshold(*thresholds)
+        gc.set_threshold(50_000, 20, 50)  # As in the daemons.
         freeze_live_objects()
 
 

@@ -16,13 +16,14 @@ SPLIT_BY_TEST = (
     "tests/unit/stackd/test_data_retention.py",
     "tests/unit/volume/",  # The last directory of `make test`.
 )
-TIDY = "tests/tidy/"  # All its files share the parsed source code.
+# The files of each of these directories share a running cloud or the parsed source code.
+WHOLE_DIRECTORIES = ("tests/api/", "tests/dashboard/", "tests/tidy/")
 
 
 class ByFile(LoadScopeScheduling):  # type: ignore[misc]  # xdist has no type information.
     """A scheduler that assigns whole files to workers, except for those in `SPLIT_BY_TEST`."""
 
     def _split_scope(self, nodeid: str) -> str:
-        if nodeid.startswith(TIDY):
-            return TIDY
+        if nodeid.startswith(WHOLE_DIRECTORIES):
+            return nodeid.split("/")[1]
         return nodeid if nodeid.startswith(SPLIT_BY_TEST) else nodeid.partition("::")[0]
