@@ -15,6 +15,8 @@ OBJECT_PORT :=
 API_PORT :=
 DATA_OPTION = $(if $(DATA),--data "$(DATA)")
 PORT_OPTIONS = $(if $(OBJECT_PORT),--object-port "$(OBJECT_PORT)") $(if $(API_PORT),--api-port "$(API_PORT)")
+# The processes of `make test`. Many tests wait for daemons, so two would leave a core idle often.
+WORKERS := 4
 # Settings for `make long`.
 FAILED :=
 AGAIN :=
@@ -64,7 +66,7 @@ up: setup ## Start a cloud and run the demo; accepts DATA=DIR OBJECT_PORT=N API_
 
 test: dev ## Run the format, lint, type and import checks, then the tests
 	@$(MAKE) --no-print-directory lint types imports
-	@$(BIN)/python -m pytest -n 2 --no-loadscope-reorder -q --durations=25
+	@$(BIN)/python -m pytest -n $(WORKERS) --no-loadscope-reorder -q --durations=25
 
 smoke: dev ## Take a cloud with every service through upgrade, failover and restore (requires root)
 	@mkdir -p build; trap '$(HAND_OVER) build' EXIT; \

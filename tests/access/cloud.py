@@ -69,7 +69,7 @@ class VictimCloud:
         self.domain = self._domain("victims")
         self.project = self._project("victim", self.domain)
         self.user, self.victim = self._user("victim", self.domain, self.project, "member")
-        self._things = {"domain": self.domain, "project": self.project, "user": self.user}
+        self._resource_ids = {"domain": self.domain, "project": self.project, "user": self.user}
         self.callers = self._callers()
         for kind in RESOURCE_SPECS:
             self.resource_id(kind)
@@ -122,6 +122,7 @@ class VictimCloud:
         conn.request(method, path, data, headers)
         response = conn.getresponse()
         text = response.read()
+        conn.close()  # On a slow machine, the server would close an idle connection first.
         try:
             return Reply(response.status, response.headers, json.loads(text))
         except ValueError:
@@ -193,8 +194,8 @@ class VictimCloud:
         body = {"application_credential": {"name": "one request", "access_rules": [rule]}}
         path = f"/v3/users/{self.user}/application_credentials"
         credential = self._create(self.victim, "identity", path, body)
-        self._things["application_credential"] = str(credential["id"])
-        self._things["access_rule"] = str(credential["access_rules"][0]["id"])
+        self._resource_ids["application_credential"] = str(credential["id"])
+        self._resource_ids["access_rule"] = str(credential["access_rules"][0]["id"])
         proof = {"id": credential["id"], "secret": credential["secret"]}
         methods = ["application_credential"]
         return self._token({"identity": {"methods": methods, "application_credential": proof}})
@@ -210,8 +211,8 @@ class VictimCloud:
         created_trust = self._create(
             self.victim, "identity", "/v3/OS-TRUST/trusts", {"trust": trust}
         )
-        self._things["trust"] = str(created_trust["id"])
-        self._things["other_user"] = other
+        self._resource_ids["trust"] = str(created_trust["id"])
+        self._resource_ids["other_user"] = other
         identity = {"methods": ["token"], "token": {"id": other_token}}
         return self._token(
             {"identity": identity, "scope": {"OS-TRUST:trust": {"id": created_trust["id"]}}}
@@ -231,7 +232,7 @@ class VictimCloud:
 
     def resource_id(self, kind: str) -> str:
         """Return the ID of the victim's resource of this kind, creating it on first use."""
-        if kind not in self._things:
+        if kind not in self._resource_ids:
             spec = RESOURCE_SPECS[kind]
             token = self.admin if spec.by_admin else self.victim
             body = self.fill_placeholders(spec.body)
@@ -246,13 +247,15 @@ class VictimCloud:
                 created = created[0]
             name = str(created[spec.name])
             # Barbican identifies a resource by its URL, which ends with the ID.
-            self._things[kind] = name.rpartition("/")[2] if spec.name.endswith("_ref") else name
+            self._resource_ids[kind] = (
+                name.rpartition("/")[2] if spec.name.endswith("_ref") else name
+            )
             if spec.bytes:
                 path = self.fill_placeholders(spec.bytes)
                 assert self.call(token, "PUT", spec.service, path, "bytes").status == 204
             if spec.ready:
                 self._wait(spec.service, self.fill_placeholders(spec.ready))
-        return self._things[kind]
+        return self._resource_ids[kind]
 
     def _wait(self, service: str, path: str) -> None:
         deadline = load_clock.now_s() + WAIT_S

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import requests
 
 from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud
@@ -105,7 +106,7 @@ def test_temporary_keys_inherit_parent_permissions(cloud: RunningCloud, reader: 
     assert aws(cloud, "s3", "cp", "s3://reports/public/one", "-", key=key) == "hello"
     assert "403" in aws(cloud, "s3", "cp", "s3://reports/secret/two", "-", key=key)
     url = aws(cloud, "s3", "presign", "s3://reports/public/one", key=key).strip()
-    assert cloud.run("curl", "-sf", url).stdout == "hello"
+    assert requests.get(url, timeout=TIMEOUT_S).text == "hello"
     without_token = tuple(assignment for assignment in key if "TOKEN" not in assignment)
     assert "403" in aws(cloud, "s3", "cp", "s3://reports/public/one", "-", key=without_token)
 

@@ -72,6 +72,7 @@ class Exports:
     """Disks of 1 MiB, served by qemu-nbd."""
 
     def __init__(self, root: Path, names: str) -> None:
+        tool_install.require_root("run guests")
         self.root = root
         self.names = names
         for name in names:

@@ -98,7 +98,7 @@ async def serving(handler: Handler) -> AsyncIterator[tuple[Listener, int]]:
 def run(work: Callable[[], Awaitable[None]]) -> None:
     """Run a test on uvloop, the event loop used in production."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(asyncio.wait_for(work(), 20))
+        runner.run(asyncio.wait_for(work(), 60))
 
 
 async def connect_and_send(

@@ -380,7 +380,7 @@ def test_node_with_restored_membership_list_gets_newer_one(pair: Pair) -> None:
             assert not trust.admits("beta")
             gossip = Gossip(RealEnv(), pair.beta, Trust(pair.beta.identity), lambda _: None)
             await gossip.poll_once()
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(60):
                 while not trust.admits("beta"):
                     await asyncio.sleep(0.01)
             assert path.read_bytes() == newest

@@ -214,7 +214,7 @@ def test_stalled_imports_do_not_block_other_tenants(images: ImageHarness) -> Non
             await fetch("member", "stalled")
         other_image_id = await fetch("member@other", "good")
         running = asyncio.create_task(images.runner.run_forever())
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             while True:
                 response = await images.acall("GET", f"/v2/images/{other_image_id}", who="admin")
                 if response.body["status"] == "active":

@@ -44,7 +44,7 @@ from imaged.migrations import SCHEMA as IMAGE_SCHEMA
 from imaged.tables.image import ImageRow
 from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
-from tests.support.image_service import open_image_service
+from tests.support.image_service import open_image_service, skip_hashing
 from tests.support.task_cleanup import cancel_tasks_and_close
 from volume.contract import BLOCK_STORAGE, IMAGES
 from volume.memory import MemoryVolumes
@@ -180,6 +180,7 @@ class Images:
         )
         self.api = ImageAPI(self.library)
         self.worker = Components(self.library).worker
+        skip_hashing(self.worker)
 
     def add(
         self, data: bytes = b"", *, who: str = "demo", status: str = "active", **columns: Any

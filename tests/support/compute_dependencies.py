@@ -28,19 +28,16 @@ from core.api.app import Authenticate
 from core.api.context import RequestContext
 from core.auth.policy import Policy
 from core.auth.service_token import SERVICE, on_behalf
-from core.jobs.worker import Finish, JobHandler
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.database import Connection
 from core.sql.schema_upgrade import migrate
 from core.sql.table import Partial
-from imaged import job_queue
 from imaged.app import API as IMAGE_API
 from imaged.app import Components
 from imaged.db import images
 from imaged.image_api import Image, ImageAPI
-from imaged.service import Service
 from imaged.tables.image import ImageRow
 from networkd.db import ports
 from networkd.port_api import Binding, Port, PortAPI
@@ -51,7 +48,7 @@ from tests.support.block_harness import (
     MemoryNodes,
     any_owner_is_active,
 )
-from tests.support.image_service import open_image_service
+from tests.support.image_service import open_image_service, skip_hashing
 from volume.memory import MemoryVolumes
 
 if TYPE_CHECKING:
@@ -167,16 +164,6 @@ class CountedExports(MemoryExports):
         await super().close(attachment_id)
 
 
-async def complete_immediately(library: Service, job: object) -> Finish:
-    """Handle a job by completing it immediately."""
-    del library, job
-
-    async def finish(db: Connection) -> None:
-        del db
-
-    return finish
-
-
 class Images(ComputeDependency):
     """The image service with one tiny image, `IMAGE`."""
 
@@ -203,9 +190,7 @@ class Images(ComputeDependency):
             IMAGE_API.create_app(image_service, authenticate, ADDRESS),
             image_service.worker,
         )
-        # Skip hashing: a gigabyte of zeros takes seconds, and the image service's own tests cover
-        # it.
-        self.worker._handlers[job_queue.HASH] = JobHandler(complete_immediately)  # type: ignore[index]
+        skip_hashing(self.worker)
 
     def add(self, image_id: str, **attributes: Any) -> None:
         """Create an active public image, optionally with another project as `owner`."""

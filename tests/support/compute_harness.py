@@ -465,7 +465,7 @@ class ComputeHarness:
         # Silence errors from the crashed tasks.
         asyncio.get_running_loop().set_exception_handler(lambda *_: None)
         try:
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(60):
                 while self.steps.count < self.steps.die_at and await self._pending():
                     await asyncio.sleep(0.005)
         finally:

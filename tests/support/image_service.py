@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 from core.auth.policy import Policy
 from core.env import Env
+from core.jobs.worker import Finish, JobHandler, Worker
 from core.settings.image import ImageSettings
 from core.sql.callbacks import Callbacks
-from core.sql.database import Database
+from core.sql.database import Connection, Database
 from core.sql.schema_upgrade import migrate
+from imaged import job_queue
 from imaged.migrations import SCHEMA
 from imaged.rules import RULES
 from imaged.service import Service
@@ -40,3 +43,15 @@ async def open_image_service(
         f"{node}/{env.random_bytes(8).hex()}",
         callbacks,
     )
+
+
+def skip_hashing(worker: Worker[Any, Any]) -> None:
+    """Complete hash jobs at once. A gigabyte takes seconds, and `tests/unit/imaged` covers them."""
+
+    async def finish(db: Connection) -> None:
+        pass
+
+    async def complete(service: Service, job: object) -> Finish:
+        return finish
+
+    worker._handlers = {**worker._handlers, job_queue.HASH: JobHandler(complete)}

@@ -11,8 +11,6 @@ from xdist.scheduler import LoadScopeScheduling
 
 # These tests are distributed individually, so that no worker is idle at the end of a run.
 SPLIT_BY_TEST = (
-    "tests/model/",
-    "tests/sim/",
     "tests/unit/stackd/test_data_retention.py",
     "tests/unit/volume/",  # The last directory of `make test`.
 )

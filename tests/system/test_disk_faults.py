@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import random
+import signal
 import subprocess
 import time
 import urllib.request
@@ -76,9 +78,9 @@ def test_flipped_bits_are_detected_and_repaired(tmp_path: Path) -> None:
         # With another device stopped, reads need the repaired one.
         for name in ("objectd-0", "objectd-2"):
             with contextlib.suppress(ProcessLookupError):
-                subprocess.run(["kill", "-STOP", str(cloud.pid(name))], check=True)
+                os.kill(cloud.pid(name), signal.SIGSTOP)
             check_objects(swift, 0, 60)
-            subprocess.run(["kill", "-CONT", str(cloud.pid(name))], check=True)
+            os.kill(cloud.pid(name), signal.SIGCONT)
     finally:
         cloud.down()
 

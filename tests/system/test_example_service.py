@@ -22,7 +22,7 @@ from keystoneauth1.discover import Discover
 from keystoneauth1.identity.v3 import Token
 from keystoneauth1.session import Session
 
-from tests.support import load_clock
+from tests.support import load_clock, tool_install
 from tests.support.doc_page import DOCS, run_page
 from tests.support.running_cloud import RunningCloud
 
@@ -125,6 +125,7 @@ def admin(cloud: RunningCloud) -> Client:
 
 
 def test_commands_of_the_guide_succeed(cloud: RunningCloud, tmp_path: Path) -> None:
+    tool_install.debian(lambda: set() if shutil.which("curl") else {"curl"})
     run_page(GUIDE, cloud, tmp_path, more_blocks_than=0)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import lzma
 import subprocess
 from pathlib import Path
 
@@ -19,7 +20,8 @@ ARCHIVES = sorted(Path(old_data.__file__).parent.glob("*.tar.xz"))
 @pytest.mark.parametrize("archive", ARCHIVES, ids=lambda archive: archive.stem.removesuffix(".tar"))
 def test_data_of_an_earlier_release_is_intact(archive: Path, tmp_path: Path) -> None:
     """The old credentials read every byte, fsck finds nothing, and new writes succeed."""
-    subprocess.run(["tar", "-C", tmp_path, "-xJf", archive], check=True)
+    tar = lzma.decompress(archive.read_bytes())
+    subprocess.run(["tar", "-C", tmp_path, "-x"], input=tar, check=True)
     settings = tmp_path / "data" / "config.json"
     config = json.loads(settings.read_text())
     ports = {name: free_port("127.0.0.1") for name in ("object_port", "api_port")}

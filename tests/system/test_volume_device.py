@@ -17,7 +17,7 @@ from typing import Any
 import openstack
 import pytest
 
-from tests.support import load_clock, nbd_tools, postgres
+from tests.support import load_clock, nbd_tools, postgres, tool_install
 from tests.support.nbd_tools import nbdsh, run
 from tests.support.running_cloud import RunningCloud, differences, kill, wait_for_exit
 from tests.support.two_node_lab import until
@@ -34,6 +34,7 @@ TOOLS = ("nbdsh", "nbdfuse", "nbdkit", "fusermount3", "fio", "mkfs.ext4", "mkfs.
 
 @pytest.fixture(scope="module")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
+    tool_install.require_root("attach block devices")
     nbd_tools.install(*TOOLS)
     running = RunningCloud(tmp_path_factory.mktemp("devices") / "data")
     running.up("--devices", "3")

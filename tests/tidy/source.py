@@ -21,7 +21,10 @@ class Module:
 
     path: str
     text: str
-    tree: ast.Module
+
+    @cached_property
+    def tree(self) -> ast.Module:
+        return ast.parse(self.text)
 
     @property
     def docstring(self) -> str:
@@ -47,13 +50,13 @@ class Module:
 
 def modules(*packages: str) -> tuple[Module, ...]:
     """Return the modules of the given packages, or of all packages, in order."""
-    return tuple(chain.from_iterable(_parse_package(package) for package in packages or PACKAGES))
+    return tuple(chain.from_iterable(_read_package(package) for package in packages or PACKAGES))
 
 
 @cache
-def _parse_package(package: str) -> tuple[Module, ...]:
-    parsed_modules = []
+def _read_package(package: str) -> tuple[Module, ...]:
+    package_modules = []
     for path in sorted((ROOT / package).rglob("*.py")):
         text = path.read_text()
-        parsed_modules.append(Module(str(path.relative_to(ROOT)), text, ast.parse(text)))
-    return tuple(parsed_modules)
+        package_modules.append(Module(str(path.relative_to(ROOT)), text))
+    return tuple(package_modules)

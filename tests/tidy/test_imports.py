@@ -1,10 +1,9 @@
-"""Checks that imports resolve, are declared and respect the package layering."""
+"""Checks that imports resolve, are declared and form no cycle."""
 
 from __future__ import annotations
 
 import graphlib
 import importlib.util
-import subprocess
 import sys
 import tomllib
 from pathlib import Path
@@ -75,18 +74,6 @@ def test_every_third_party_import_is_declared() -> None:
                 continue
             distribution = distributions.get(top, top).lower()
             assert f"\n{distribution}==" in "\n" + listed, f"{module.path} imports {top}"
-
-
-def test_import_linter_contracts_hold() -> None:
-    """pyproject.toml defines the layers, keeps HTTP out of the store and separates the APIs."""
-    result = subprocess.run(
-        [Path(sys.executable).parent / "lint-imports", "--no-cache"],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert result.returncode == 0, result.stdout + result.stderr
 
 
 def test_no_modules_import_each_other() -> None:

@@ -95,4 +95,4 @@ def test_only_long_tests_measure_time() -> None:
     ],
 )
 def test_time_measurements_are_recognized(text: str, lines: list[int]) -> None:
-    assert list(time_measurements(Module("", text, ast.parse(text)))) == lines
+    assert list(time_measurements(Module("", text))) == lines

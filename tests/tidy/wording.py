@@ -60,7 +60,10 @@ class Report:
 
     def add_python(self, path: Path, source: str) -> None:
         self.code_line_count += source.count("\n")
+        last_comment_line = source.count("\n", 0, source.rfind("#") + 1) + 1
         for token in tokenize.generate_tokens(io.StringIO(source).readline):
+            if token.start[0] > last_comment_line:
+                break
             if token.type == tokenize.COMMENT:
                 self.add_prose(path, token.start[0], token.string)
         for node in ast.walk(ast.parse(source)):

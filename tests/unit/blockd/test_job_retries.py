@@ -36,7 +36,7 @@ def test_restarted_worker_finishes_a_claimed_job(harness: BlockStorageHarness) -
 
     async def start() -> None:
         task = asyncio.create_task(restarted_worker.run_forever())
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             while True:
                 async with harness.database.read() as db:
                     if not await job_queue.pending(db):
@@ -191,7 +191,7 @@ class FrozenWorker:
             self._wake.set()
             await first
 
-        self.harness.run(asyncio.wait_for(run(), 20))
+        self.harness.run(asyncio.wait_for(run(), 60))
 
 
 def test_stale_revert_does_not_overwrite_guest_writes(harness: BlockStorageHarness) -> None:

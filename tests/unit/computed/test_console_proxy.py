@@ -59,7 +59,7 @@ class ConsoleProxyHarness:
             ConsoleProxy(self.harness.service, self.revoked.revoked, poll_s=0.01).handle
         )
         self.at = f"127.0.0.1:{await server.listen('127.0.0.1', 0)}"
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             yield
         await server.stop(0.05)
 

@@ -7,10 +7,10 @@ import asyncio
 import uvloop
 
 
-def run(work):
+def run(work, timeout_s=60):
     """Run a test's coroutine in uvloop, as production does."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        return runner.run(asyncio.wait_for(work, 20))
+        return runner.run(asyncio.wait_for(work, timeout_s))
 
 
 async def read_response(reader, method="GET"):

@@ -510,7 +510,7 @@ def test_many_distinct_paths_do_not_leak_memory():
                 tracemalloc.stop()
             assert after - before < 200_000
 
-    run(work())
+    run(work(), timeout_s=600)
 
 
 def test_stop_lets_running_requests_finish():

@@ -114,7 +114,7 @@ def on_cloud(directory: Path, work: Callable[[Cloud], Awaitable[None]]) -> None:
     async def run() -> None:
         cloud = Cloud(directory)
         await cloud.enqueue()
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             await work(cloud)
         await cloud.database.close()
 

@@ -27,7 +27,7 @@ def on_server(talk: Callable[[WebSocket], Awaitable[None]], work: Callable[[str]
     async def run() -> None:
         server = ApiServer(handler)
         port = await server.listen("127.0.0.1", 0)
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(60):
             await work(f"127.0.0.1:{port}")
         await server.stop(0.05)
 

@@ -7,6 +7,7 @@ from pathlib import Path
 import msgspec
 
 from cli.cloud.init_data_dir import install
+from cli.cloud.ports import free_port
 from cli.cluster.node import store_join_response
 from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
 from core.installation import Config, Installation
@@ -22,8 +23,8 @@ def create_primary(data: Path, listen: str = "127.0.0.1:7100") -> Installation:
         installation,
         devices=("3",),
         listen="127.0.0.1",
-        object_port=1,
-        api_port=2,
+        object_port=free_port("127.0.0.1"),
+        api_port=free_port("127.0.0.1"),
         proxy_count=1,
         node="alpha",
         cluster_listen=listen,
