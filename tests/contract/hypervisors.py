@@ -43,8 +43,10 @@ async def libvirt_hypervisor(
     Its guests can reach the `Exports` of the directory `exports`, which defaults to `root`.
     """
     tool_install.require_root("run guests")
-    with tool_install.install_lock():
-        compute_prerequisites.install()
+    # The lock may be held for minutes, which would count against the caller's timeout.
+    if not compute_prerequisites.is_complete() or compute_prerequisites.missing_tool_packages():
+        with tool_install.install_lock():
+            compute_prerequisites.install()
     nbd_tools.install("qemu-img")
     name = f"rs-t{uuid.uuid4().hex[:8]}"
     await netns.ensure(name)

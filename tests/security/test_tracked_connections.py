@@ -419,7 +419,7 @@ def test_flushing_floating_ip_connections_does_not_block_agent(cloud: Cloud) -> 
     until(lambda: int(run(*count)) < 50, 10.0)
 
 
-def test_external_changes_on_host_are_repaired_quickly(cloud: Cloud) -> None:
+def test_external_changes_on_host_are_repaired(cloud: Cloud) -> None:
     """The changes are a flushed chain, a disabled sysctl and a killed DHCP server.
 
     The next reconcile pass or agent start repairs them.

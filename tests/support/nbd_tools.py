@@ -17,6 +17,7 @@ PACKAGES = {
     "fio": "fio",
     "psktool": "gnutls-bin",
     "mkfs.ext4": "e2fsprogs",
+    "mkfs.vfat": "dosfstools",
     "mkfs.xfs": "xfsprogs",
     "fusermount3": "fuse3",
 }

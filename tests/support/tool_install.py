@@ -110,6 +110,6 @@ def environment(directory: Path, *packages: str) -> Path:
         with install_lock():
             if not stamp.exists() or stamp.read_text() != requirements:
                 venv.create(directory, with_pip=True, clear=True)
-                run(directory / "bin" / "pip", "install", "--quiet", *packages)
+                run(directory / "bin" / "pip", "install", "--quiet", "--no-compile", *packages)
                 stamp.write_text(requirements)
     return directory / "bin"

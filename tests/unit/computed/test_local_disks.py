@@ -12,6 +12,7 @@ from blockd.operations.filesystems import Filesystem, format_volume
 from cli.main import find_system_tools
 from computed.db import servers
 from core.errors import Refused
+from tests.support import nbd_tools
 from tests.support.compute_harness import IMAGE, ComputeHarness
 
 MIB = 1 << 20
@@ -75,6 +76,8 @@ def test_flavor_disks_are_formatted_and_resize_keeps_ephemeral_data(
 
 
 def test_mappings_choose_the_format_and_come_before_volumes(sqlite_harness: ComputeHarness) -> None:
+    find_system_tools()
+    nbd_tools.install("mkfs.vfat")
     add_flavor(sqlite_harness, "e", 2, 64)
     volume = {"source_type": "blank", "destination_type": "volume", "volume_size": 1}
     cdrom = volume | {"device_type": "cdrom"}

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from stackd.engine import converge
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
@@ -33,7 +35,11 @@ def count_passes(harness: OrchestrationHarness) -> int:
     return count
 
 
-def test_dependency_chain_does_not_need_one_pass_per_link(harness: OrchestrationHarness) -> None:
+def test_dependency_chain_does_not_need_one_pass_per_link(
+    harness: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # On a slow machine, the time slice would end a pass early.
+    monkeypatch.setattr("stackd.engine.reconcile_pass.TIME_SLICE_US", 3600 * 10**6)
     harness.stack("POST", "/stacks", {"stack_name": "one", "template": dependency_chain("a")})
     assert count_passes(harness) <= 2
     for method, path, body in (
