@@ -28,6 +28,12 @@ def test_saved_crash_passes_the_checks(path: Path) -> None:
     execute(load(path.parent.name), path.read_bytes())
 
 
+@pytest.mark.parametrize("path", [b"/tmp/x", b"../../x", b"data/../../x"])
+def test_signed_archive_with_an_escaping_path_is_rejected(path: bytes) -> None:
+    target = load("backup_archive")
+    assert not execute(target, target.seeds()[0].replace(b"data/a", path))
+
+
 def test_log_object_with_any_byte_changed_or_cut_passes_the_checks() -> None:
     target = load("volume_log")
     for seed in target.seeds():

@@ -8,11 +8,14 @@ from __future__ import annotations
 import gzip
 import hashlib
 import io
+import os
 import re
 import stat
 import tarfile
 import tempfile
+from contextlib import AbstractContextManager
 from pathlib import Path
+from unittest import mock
 
 import msgspec
 import pyrage
@@ -65,6 +68,17 @@ def _with_checksum(block: bytes) -> bytes:
     return block[:148] + b"%06o\0 " % sum(block[:148] + b" " * 8 + block[156:512]) + block[156:]
 
 
+def _confined(method: str, *roots: Path) -> AbstractContextManager[object]:
+    """Make a method of Path fail before it touches anything outside of `roots`."""
+    original = getattr(Path, method)
+
+    def checked(path: Path, *arguments: object, **keywords: object) -> object:
+        assert any(map(Path(os.path.normpath(path)).is_relative_to, roots)), f"{path} has escaped"
+        return original(path, *arguments, **keywords)
+
+    return mock.patch.object(Path, method, checked)
+
+
 def check(mode: int, data: bytes) -> bool:
     layer = mode % 5
     if layer == VOLUME_MANIFEST:
@@ -82,7 +96,8 @@ def check(mode: int, data: bytes) -> bool:
         source.write_bytes(data)
         directory.mkdir()
         try:
-            files = archive.extract(source, KEY, directory).files
+            with _confined("open", source, directory), _confined("mkdir", directory):
+                files = archive.extract(source, KEY, directory).files
         except (Corrupt, Refused):
             return False
         finally:

@@ -7,6 +7,7 @@ a valid log. The mode also selects whether the segment is sealed or active.
 from __future__ import annotations
 
 import functools
+import random
 import struct
 
 from core.ballot import pack_ballot
@@ -17,6 +18,7 @@ from objectd.index.memory import MemoryIndex
 from objectd.log import record as records
 from objectd.log.writer import segment_path
 from sim.disk import DiskState, SimDisk
+from sim.faults import no_faults
 from sim.storage import registers_of
 from tests.model.device_state import check_tallies
 from tests.support.virtual_time import World, run
@@ -88,8 +90,8 @@ def _intact(mode: int) -> tuple[dict[str, bytes], dict[bytes, bytes]]:
     return files, registers_of(run(lambda world: _recover(world, files, b"")))
 
 
-async def _recover(world: World, files: dict[str, bytes], damage: bytes) -> Device:
-    disk = DiskState(world.rng, world.faults)
+def _damaged_disk(files: dict[str, bytes], damage: bytes) -> DiskState:
+    disk = DiskState(random.Random(1), no_faults())
     disk.files = {path: bytearray(contents) for path, contents in files.items()}
     segment = disk.files[segment_path(1)]
     for kind, position, value in DAMAGE.iter_unpack(damage[: min(64, len(damage) & ~3)]):
@@ -104,7 +106,18 @@ async def _recover(world: World, files: dict[str, bytes], damage: bytes) -> Devi
             disk.unreadable[segment_path(1)] = range(offset, offset + value)
         else:
             segment[offset] = value
-    return Device(world.env(), SimDisk(disk), MemoryIndex(), IDENTITY)
+    return disk
+
+
+async def _recover(world: World, files: dict[str, bytes], damage: bytes) -> Device:
+    return Device(world.env(), SimDisk(_damaged_disk(files, damage)), MemoryIndex(), IDENTITY)
+
+
+def _last_mark_survives(files: dict[str, bytes], damage: bytes) -> bool:
+    disk, intact = _damaged_disk(files, damage), files[segment_path(1)]
+    start = intact.rindex(records.MAGIC + bytes([records.GROUP]))
+    mark = slice(start, start + records.mark_bytes(GROUPS[-1].count(RECORD)))
+    return disk.files[segment_path(1)][mark] == intact[mark]
 
 
 def check(mode: int, data: bytes) -> bool:
@@ -123,4 +136,7 @@ def check(mode: int, data: bytes) -> bool:
     if mode & SEALED and not device.state.doubt:
         state = registers, device.stats(RANGE).stage, device.stored_ceiling_us
         assert state == (written, 1, 9), "recovery has lost a record without detecting the loss"
+    elif not device.state.doubt and _last_mark_survives(files, data):
+        earlier = device.register(RANGE, b"a"), device.register(RANGE, b"second")
+        assert all((*earlier, device.stats(RANGE).stage)), "recovery has dropped a synced group"
     return True
