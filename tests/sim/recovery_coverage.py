@@ -17,7 +17,9 @@ from pathlib import Path
 import coverage
 
 ROOT = Path(__file__).parents[2]
-PACKAGES = ("objectd", "store", "volume")
+# The limit on each package's unexecuted lines. Lower it after adding tests. It has a margin of
+# ten lines, because the tests with real files and sockets do not always take the same branches.
+PACKAGES = {"objectd": 232, "store": 265, "volume": 379}
 EXEMPTION = "# Not covered:"  # On the `except` line or the next one, and followed by a reason.
 # The arguments of concurrent pytest processes. Code that only a mutant reaches does not count.
 RUNS = (
@@ -59,19 +61,26 @@ def unexecuted_handlers(source: str, missing: set[int]) -> Iterator[int]:
 
 
 def report(directory: Path) -> list[str]:
-    """Print the unexecuted lines, and return the locations of the unexecuted handlers."""
+    """Print the unexecuted lines, and return the unexecuted handlers and the exceeded limits."""
     data = coverage.Coverage(data_file=directory / "data")
     data.load()
     data.combine()
     data.save()
-    handlers = []
-    for package in PACKAGES:
+    problems = []
+    for package, missing_max in PACKAGES.items():
+        missing_count = 0
         paths = sorted((ROOT / package).rglob("*.py"))
         data.report(list(map(str, paths)), show_missing=True, skip_covered=True, precision=1)
         for path in paths:
-            lines = unexecuted_handlers(path.read_text(), set(data.analysis2(str(path))[3]))
-            handlers += [f"{path.relative_to(ROOT)}:{line}" for line in sorted(lines)]
-    return handlers
+            missing = set(data.analysis2(str(path))[3])
+            missing_count += len(missing)
+            problems += [
+                f"{path.relative_to(ROOT)}:{line}: no test executes this exception handler"
+                for line in sorted(unexecuted_handlers(path.read_text(), missing))
+            ]
+        if missing_count > missing_max:
+            problems.append(f"{package}: {missing_count} unexecuted lines exceed {missing_max}")
+    return problems
 
 
 def main(arguments: list[str]) -> None:
@@ -79,8 +88,8 @@ def main(arguments: list[str]) -> None:
     if not arguments and directory.exists():
         shutil.rmtree(directory)
     measure(directory, *([arguments] if arguments else RUNS))
-    if handlers := report(directory):
-        sys.exit("\n".join(["No test executes these exception handlers:", *handlers]))
+    if problems := report(directory):
+        sys.exit("\n".join(problems))
 
 
 if __name__ == "__main__":

@@ -24,6 +24,6 @@ def test_unexecuted_handler_is_reported_unless_it_states_a_reason() -> None:
 
 
 @pytest.mark.long
-def test_every_exception_handler_is_executed(tmp_path: Path) -> None:
+def test_every_handler_runs_and_unexecuted_lines_stay_within_limits(tmp_path: Path) -> None:
     measure(tmp_path, *RUNS)
     assert report(tmp_path) == []

@@ -103,3 +103,10 @@ def test_device_is_unlocked_after_each_failure_to_open_or_close(tmp_path: Path) 
 def test_device_without_files_is_empty_and_unchanged_in_an_offline_check(tmp_path: Path) -> None:
     device = Device(RealEnv(), ReadOnlyDisk(tmp_path), MemoryIndex(), IDENTITY)
     assert (device.recovered_records, list(tmp_path.iterdir())) == (0, [])
+
+
+def test_missing_directory_of_a_used_device_is_not_created_again(tmp_path: Path) -> None:
+    (tmp_path / "marker").touch()
+    with pytest.raises(Corrupt):
+        main.create_device_directory(tmp_path / "disk", IDENTITY, tmp_path / "marker")
+    assert not (tmp_path / "disk").exists()

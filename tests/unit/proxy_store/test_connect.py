@@ -11,6 +11,7 @@ from core.real import RealEnv
 from ring.epoch import Epoch
 from ring.store import RingStore
 from store.connect import connect
+from tests.support.failing import failing
 
 
 def test_client_follows_the_stored_ring_although_no_device_responds(tmp_path: Path) -> None:
@@ -30,7 +31,8 @@ def test_client_follows_the_stored_ring_although_no_device_responds(tmp_path: Pa
         )
         RingStore(installation.ring).write(new)
         try:
-            assert (await asyncio.wait_for(installed.get(), 120)).number == new.number
+            with failing(RingStore, "current", OSError("the first read fails")):
+                assert (await asyncio.wait_for(installed.get(), 120)).number == new.number
         finally:
             cluster.close()
 

@@ -10,8 +10,8 @@ from unittest import mock
 import msgspec
 import pytest
 
-from core.errors import Corrupt, Full, Moved, NotFound, Refused, Stale, Unavailable
-from core.limits import STRIPE_BYTES
+from core.errors import Corrupt, Full, Moved, NotFound, Refused, Stale, Unavailable, UnknownOutcome
+from core.limits import MUTATION_DEADLINE_S, STRIPE_BYTES
 from core.rpc.link import Link
 from objectd import wire
 from sim.changes import Watchers
@@ -20,9 +20,11 @@ from sim.version_pages import check_pages
 from store import capacity, names, pending_changes
 from store.body import BodyWriter
 from store.changes import discovery
+from store.keyed_lock import KeyedLock
 from store.rebalance.conductor import run_conductor
 from store.record import PARTS, VERSIONS, Draft, ListQuery, Split
 from store.repair import agent, blobs
+from store.repair.resync import resync_device
 from store.repair.throttle import Throttle
 from store.repair.tracker import TableTracker
 from store.shards import ShardLimits
@@ -460,3 +462,62 @@ def test_sole_replica_does_not_list_a_damaged_object_as_a_folder() -> None:
             await cloud.store.list_objects(A, C, ListQuery())
 
     run(main)
+
+
+def test_resync_deletes_a_record_that_no_other_replica_holds() -> None:
+    async def scenario(cloud: Cloud) -> None:
+        device = cloud.cluster.nodes[0].device()
+        device.write_register(*Node.accept_call(b"name", ballot(1), body_parts(1)), lambda _: None)
+        device.begin_doubt()
+        links = cloud.cluster.proxies[0].links
+        for is_finished in (False, True):
+            await asyncio.sleep(MUTATION_DEADLINE_S + 1)
+            assert device.register(RANGE, b"name") is not None
+            resyncing = resync_device(links, cloud.store.registers, Throttle(), links.targets[0])
+            assert await resyncing == is_finished
+        assert (device.register(RANGE, b"name"), device.state.doubt) == (None, 0)
+
+    on_cloud(scenario, nodes=3)
+
+
+def test_retired_range_is_not_counted_as_empty() -> None:
+    async def scenario(cloud: Cloud) -> None:
+        await cloud.store._containers.fence(RANGE, wire.RETIRED_STAGE)
+        with pytest.raises(Stale):
+            await cloud.store.ranges.stats([(RANGE, 0)])
+        with pytest.raises(Stale):
+            await cloud.store.ranges._count(RANGE, 0)
+
+    on_cloud(scenario)
+
+
+def test_waiter_that_is_cancelled_as_it_gets_a_lock_passes_the_lock_on() -> None:
+    async def main(world: World) -> None:
+        lock = KeyedLock()
+        async with lock.hold("key", 1):
+            waiter = asyncio.create_task(lock.acquire("key", 9))
+            await asyncio.sleep(1)
+        waiter.cancel()
+        await lock.acquire("key", 1)
+        assert waiter.cancelled()
+
+    run(main)
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_sent_write_does_not_resume_after_its_container_is_deleted(is_recreated: bool) -> None:
+    async def scenario(cloud: Cloud) -> None:
+        attempts: list[object] = []
+
+        async def write(handle: object) -> None:
+            attempts.append(handle)
+            await cloud.store_of(1).delete_container(A, C)
+            if is_recreated:
+                await cloud.store_of(1).create_container(A, C, policy=None, change={})
+            raise Stale(1)
+
+        with pytest.raises(UnknownOutcome):
+            await cloud.store.records.writes._resume(A, C, write, lambda: bool(attempts))
+        assert len(attempts) == 1
+
+    on_cloud(scenario)

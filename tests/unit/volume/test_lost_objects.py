@@ -17,6 +17,7 @@ from volume import keys, read_view, shared_log
 from volume.contract import Fenced
 from volume.disk import LogDisk
 from volume.manager import StoreVolumes
+from volume.state import Checkpoint
 
 DATA, KEY_ID = b"d" * 6 * B, "0" * 32
 
@@ -258,3 +259,27 @@ def test_shared_log_stops_at_damage_until_a_manifest_covers_it() -> None:
             await reader.refresh()
 
     run(main)
+
+
+def test_flush_behind_a_full_window_fails_when_the_attachment_ends() -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
+        disk = await volumes.attach("v", "test")
+        objects.error, flushes = Unavailable("NoMajority"), []
+        for block in range(2):
+            await disk.write(block * B, DATA[:B])
+            flushes.append(asyncio.create_task(disk.flush()))
+            await asyncio.sleep(1)
+        objects.error = NotFound("NoSuchContainer")
+        results = await asyncio.gather(*flushes, return_exceptions=True)
+        assert list(map(type, results)) == [Fenced, Fenced]
+
+    run_on_faulty_store(scenario, window=1, idle_s=100.0)
+
+
+def test_checkpoint_that_lacks_entries_is_rejected() -> None:
+    async def scenario(objects: FaultyObjects, volumes: StoreVolumes) -> None:
+        state = (await volumes._load("v")).state
+        with pytest.raises(Corrupt, match="unexpected position"):
+            await volumes._context.recovery.recover(state, Checkpoint(5, 0), None)
+
+    run_on_faulty_store(scenario)
