@@ -107,22 +107,22 @@ def test_a_seed_gives_the_same_trace_in_every_process() -> None:
 # The seed that last caught each mutant that seed 0 misses. Simulator changes can invalidate these,
 # and the search then restarts from seed 0.
 CAUGHT_BY = {
-    "accept-below-promise": 12,
     "cache-is-evidence": 138,
     "damage-is-torn": 5,
     "digest-ignores-versions": 3,
     "index-trusted": 5,
-    "locks-by-own-clock": 201,
-    "no-catch-up": 1,
+    "locks-by-own-clock": 399,
+    "no-catch-up": 5,
     "no-doubt": 5,
     "repair-forgets-unfinished": 1,
     "repair-trusts-old-cursor": 1,
-    "series-not-kept": 13,
+    "series-not-kept": 12,
     "skip-sync": 6,
     "split-no-final-copy": 200,
-    "tombstone-early": 6,
+    "tombstone-early": 8,
     "unconfirmed-refusal": 3,
-    "versions-unfenced": 39,
+    "versions-unfenced": 79,
+    "write-quorum-1": 1,
 }
 
 
@@ -149,5 +149,4 @@ def test_mutant_is_caught(mutant: str) -> None:
     """Each mutant violates an invariant on some seed that the correct code passes."""
     broken = frozenset({mutant})
     seeds = (CAUGHT_BY.get(mutant, 0), *range(2 * SEEDS))
-    full_repair = not mutant.startswith("repair-")  # The mode in which the seed was recorded.
-    assert any(run_seed(seed, broken, full_repair=full_repair).problem for seed in seeds), mutant
+    assert any(run_seed(seed, broken).problem for seed in seeds), mutant
