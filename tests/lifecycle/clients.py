@@ -12,7 +12,7 @@ import requests
 
 from cli.api_client import VERSIONS
 from tests.lifecycle.node import Node
-from tests.support.two_node_lab import until
+from tests.lifecycle.waiting import until
 
 TIMEOUT_S = 300
 TOKENS = "/identity/v3/auth/tokens"

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from sim.chaos.network import NAMESPACES, Network
+from tests.lifecycle.waiting import until
 from tests.support.packages import PATH
-from tests.support.two_node_lab import until
 
 TIMEOUT_S = 900
 # The script has a private mount namespace, so its mounts end with the container. Each systemd

@@ -20,8 +20,8 @@ from sim.chaos.node import API_PORT, CLUSTER_PORT, OBJECT_PORT
 from tests.lifecycle.clients import TIMEOUT_S, Endpoint
 from tests.lifecycle.node import Node
 from tests.lifecycle.tenant import CONFIDENTIAL
+from tests.lifecycle.waiting import until
 from tests.support.tls_certificates import self_signed
-from tests.support.two_node_lab import until
 
 METRICS_PORT = 9480
 POSTGRESQL_TLS_REQUEST = struct.pack(">IHH", 8, 1234, 5679)

@@ -18,9 +18,9 @@ from core.installation import Installation
 from noded.database_cluster.record import read_record
 from noded.database_cluster.seat_files import seat_directory
 from tests.lifecycle.container import TIMEOUT_S, Container
+from tests.lifecycle.waiting import until
 from tests.support import tool_install
 from tests.support.releases import PREVIOUS_RELEASE, ROOT
-from tests.support.two_node_lab import until
 
 DATA = packaged.DATA
 DISK = "/srv/ringstack/disk1"  # An empty directory for a device outside `DATA`.
@@ -115,6 +115,14 @@ class Node(Container, abc.ABC):
         self.path(path).write_bytes(content)
         self.path(path).chmod(0o644)
         return path
+
+    def check_file_access(self) -> None:
+        """Assert that no daemon has logged an error that the sandbox or a file's owner causes."""
+        script = f"cat {DATA}*/logs/*.log; journalctl -u ringstack -u ringstack-agents"
+        logs = self.run("sh", "-ec", script)
+        for error in ("Read-only file system", "Permission denied", "Operation not permitted"):
+            lines = [line for line in logs.splitlines() if error in line]
+            assert not lines, f"A daemon on {self.name} was denied access: {lines[0]}"
 
     def save_logs(self, parent: Path) -> None:
         """Copy the journal and the logs of the daemons and the guests to a new subdirectory."""

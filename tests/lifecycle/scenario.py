@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -16,9 +15,9 @@ from tests.lifecycle.encryption_checks import check_impostor_is_rejected, check_
 from tests.lifecycle.lab import PUBLIC_BRIDGE, Lab
 from tests.lifecycle.node import DATA, DISK, Node
 from tests.lifecycle.tenant import Tenant
+from tests.lifecycle.waiting import until
 from tests.lifecycle.workloads.servers import COMPUTE, SERVERS
 from tests.lifecycle.workloads.table import WORKLOADS
-from tests.support.two_node_lab import until
 
 PROXIES = 2
 NODE_SETTINGS = ("proxy_count", str(PROXIES), "network.bridges", f'{{public = "{PUBLIC_BRIDGE}"}}')
@@ -133,7 +132,6 @@ class Scenario:
         endpoints = self._endpoints()
         for endpoint in endpoints:
             check_tls(endpoint)
-            _check_file_access(endpoint.node)  # Fail early, instead of waiting for a timeout.
         for tenant in self.tenants:
             tenant.connect(endpoints)
             tenant.verify_all()
@@ -182,17 +180,8 @@ class Scenario:
 
 
 def _check_daemons(node: Node) -> None:
-    """Assert that a node's daemons run, and that none has crashed or was denied a file."""
+    """Assert that a node's daemons run, and that none has crashed."""
     processes = node.json("status")["processes"]
     assert [process["name"] for process in processes if not process["ready"]] == []
     assert [process["name"] for process in processes if process["restarts"]] == []
     assert sum(process["name"].startswith("proxy") for process in processes) == PROXIES
-    _check_file_access(node)
-
-
-def _check_file_access(node: Node) -> None:
-    pattern = "Read-only file system|Permission denied|Operation not permitted"
-    logs = node.run(
-        "sh", "-ec", f"cat {DATA}*/logs/*.log; journalctl -u ringstack -u ringstack-agents"
-    )
-    assert [line for line in logs.splitlines() if re.search(pattern, line)] == []

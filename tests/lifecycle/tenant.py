@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
 import secrets
 import subprocess
-from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import FIRST_EXCEPTION, Future, ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.lifecycle.clients import TIMEOUT_S, AccessKey, Endpoint, Session, password_login
+from tests.lifecycle.waiting import CANCELLED, until
 from tests.support import tool_install
 from tests.support.metal_lab import SSH_OPTIONS
-from tests.support.two_node_lab import until
 
 IDENTITY = "/identity/v3"
 # Every password and payload contains this text, which must never cross the network unencrypted.
 CONFIDENTIAL = "confidential-7f3a"
+LOG_CHECK_S = 20
 CONCURRENCY = 6  # All machines and their emulated guests may share two cores.
 # The APIs do not show these fields of a request, or show them in another form.
 UNCOMPARED_FIELDS = {
@@ -116,31 +118,50 @@ class Tenant:
     def create_all(self, workloads: Mapping[str, Workload]) -> None:
         """Create the workloads concurrently. Each may depend on the ones that precede it."""
         self._workloads = workloads
-        with ThreadPoolExecutor(CONCURRENCY) as pool:
+        with _thread_pool() as pool:
             for service, workload in workloads.items():
                 self._states[service] = pool.submit(workload.create, self)
-        _raise_failures(self._states)
+            self._supervise(self._states)
 
     def verify_all(self) -> None:
-        """Verify the workloads concurrently, and raise an ExceptionGroup with all failures."""
+        """Verify the workloads concurrently."""
         for path in self._fields:
             self._check_fields(path)
-        with ThreadPoolExecutor(CONCURRENCY) as pool:
+        with _thread_pool() as pool:
             results = {
                 service: pool.submit(workload.verify, self, self.state_of(service))
                 for service, workload in self._workloads.items()
             }
-        _raise_failures(results)
+            self._supervise(results)
+
+    def _supervise(self, results: Mapping[str, Future[Any]]) -> None:
+        """Wait for the workloads, and raise the first error of a workload or in a daemon's log."""
+        while True:
+            done, running = wait(results.values(), LOG_CHECK_S, FIRST_EXCEPTION)
+            for endpoint in self.endpoints:
+                endpoint.node.check_file_access()
+            for service, result in results.items():
+                if result in done and (error := result.exception()):
+                    error.add_note(f"The workload of {service} failed in the project {self.name}.")
+                    raise error
+            if not running:
+                return
 
 
-def _selection(shown: Any, fields: Any) -> Any:
+def _selection(document: Any, fields: Any) -> Any:
     """Return a JSON value without the keys that `fields` lacks, at any depth."""
-    if isinstance(shown, dict) and isinstance(fields, dict):
-        return {key: _selection(shown.get(key), fields[key]) for key in fields}
-    return shown
+    if isinstance(document, dict) and isinstance(fields, dict):
+        return {key: _selection(document.get(key), fields[key]) for key in fields}
+    return document
 
 
-def _raise_failures(results: Mapping[str, Future[Any]]) -> None:
-    errors = {service: error for service in results if (error := results[service].exception())}
-    if errors:
-        raise BaseExceptionGroup(f"These services failed: {', '.join(errors)}", [*errors.values()])
+@contextlib.contextmanager
+def _thread_pool() -> Iterator[ThreadPoolExecutor]:
+    """Provide a pool whose unfinished workloads are cancelled when the block ends."""
+    pool = ThreadPoolExecutor(CONCURRENCY)
+    try:
+        yield pool
+    finally:
+        CANCELLED.set()
+        pool.shutdown(cancel_futures=True)
+        CANCELLED.clear()

@@ -33,7 +33,7 @@ def create_role(tenant: Tenant, name: str, principal: dict[str, str], bucket: st
 
 
 def create_identity(tenant: Tenant) -> State:
-    """Create an application credential, and an auditor who is a reader through a group."""
+    """Create an application credential, and an auditor in a group with the role `reader`."""
     admin, name, password = tenant.admin, f"{tenant.name}-auditor", new_secret()
     user_id = admin.create(f"{IDENTITY}/users", "user", name=name, password=password)["id"]
     group = "groups/" + admin.create(f"{IDENTITY}/groups", "group", name=name)["id"]
@@ -67,7 +67,7 @@ def verify_identity(tenant: Tenant, state: State) -> None:
 
 
 def create_iam(tenant: Tenant) -> State:
-    """Create a user who can read a bucket, and can write to it only after assuming a role."""
+    """Create a user with read access to a bucket, and a role with write access."""
     iam, bucket = tenant.aws("iam"), f"{tenant.name}-reports"
     tenant.aws("s3").create_bucket(Bucket=bucket)
     user_arn = iam.create_user(UserName="analyst")["User"]["Arn"]

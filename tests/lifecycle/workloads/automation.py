@@ -8,9 +8,9 @@ from datetime import UTC, datetime, timedelta
 
 from tests.lifecycle.clients import TIMEOUT_S
 from tests.lifecycle.tenant import State, Tenant, new_secret
+from tests.lifecycle.waiting import until
 from tests.lifecycle.workloads.messaging import CLIENT_ID, QUEUES, pop_messages
 from tests.lifecycle.workloads.storage import VOLUMES
-from tests.support.two_node_lab import until
 
 METRICS, ALARMS = "/metric/v1/metric", "/alarming/v2/alarms"
 HEAT_TEMPLATE = """

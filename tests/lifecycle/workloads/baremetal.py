@@ -16,8 +16,8 @@ from cli.baremetal import emulators
 from sim.chaos.network import HUB_ADDRESS
 from tests.lifecycle.clients import TIMEOUT_S
 from tests.lifecycle.tenant import State, Tenant, new_secret
+from tests.lifecycle.waiting import until
 from tests.support import tool_install
-from tests.support.two_node_lab import until
 
 NODES = "/baremetal/v1/nodes"
 SYSTEM_ID = "5b1f0c52-7d0e-4c43-9a55-0f6e3c1d2a90"

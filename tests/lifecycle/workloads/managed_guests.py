@@ -7,10 +7,10 @@ import subprocess
 
 from tests.lifecycle.clients import TIMEOUT_S
 from tests.lifecycle.tenant import State, Tenant, new_secret
+from tests.lifecycle.waiting import until
 from tests.lifecycle.workloads.access import create_role
 from tests.lifecycle.workloads.servers import COMPUTE, SERVERS
 from tests.support import tool_install
-from tests.support.two_node_lab import until
 
 DATABASE = "/database/v1.0"
 SPARK_TIMEOUT_S = 1500

@@ -8,7 +8,7 @@ from typing import Any
 
 from tests.lifecycle.clients import TIMEOUT_S
 from tests.lifecycle.tenant import State, Tenant, new_secret
-from tests.support.two_node_lab import until
+from tests.lifecycle.waiting import until
 
 QUEUES = "/messaging/v2/queues"
 CLIENT_ID = str(uuid.uuid4())

@@ -11,8 +11,8 @@ import pytest
 from tests.lifecycle.clients import TIMEOUT_S
 from tests.lifecycle.lab import PUBLIC_GATEWAY
 from tests.lifecycle.tenant import State, Tenant
+from tests.lifecycle.waiting import until
 from tests.lifecycle.workloads.access import HOST_NAME
-from tests.support.two_node_lab import until
 
 NETWORK, BALANCERS = "/network/v2.0", "/load-balancer/v2/lbaas"
 CIDR, SERVER_ADDRESS = "10.20.0.0/24", "10.20.0.50"
