@@ -22,7 +22,7 @@ mkdir -p upper/root/.cache work root caches
 mount -t overlay -o "lowerdir=$base,upperdir=upper,workdir=work" overlay root
 rm -f root/etc/hostname
 mount --bind "$(findmnt --first-only --noheadings --types cgroup2 --output TARGET)" /sys/fs/cgroup
-mkdir "/sys/fs/cgroup/$group"
+mkdir -p "/sys/fs/cgroup/$group"
 trap 'find "/sys/fs/cgroup/$group" -depth -type d -exec rmdir {} +' EXIT
 export SYSTEMD_NSPAWN_API_VFS_WRITABLE=network
 (echo 0 >"/sys/fs/cgroup/$group/cgroup.procs" && exec systemd-nspawn "$@")

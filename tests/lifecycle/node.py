@@ -105,7 +105,8 @@ class Node(Container, abc.ABC):
         """Return the values of a query with one column, from the cloud's live database."""
         url = Installation(self.path(DATA)).config().database
         if url:
-            return self.run("psql", "-XAtc", sql, unquote(url.partition("dsn=")[2])).split()
+            login = f"{unquote(url.partition('dsn=')[2])}&user=ringstack&dbname=ringstack"
+            return self.run("psql", "-XAtc", sql, login).split()
         return self.run(
             "python3", "-c", SQLITE_CLIENT, f"file:{DATA}/cloud.db?mode=ro", sql
         ).split()
