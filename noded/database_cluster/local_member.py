@@ -92,6 +92,14 @@ class LocalMember:
             },
         )
 
+    async def has_etcd_version(self) -> bool:
+        """Return True if etcd responds and its members have agreed on the cluster's version."""
+        try:
+            status, body = await self._request(self._etcd, "/version")
+        except Unavailable:
+            return False
+        return status == 200 and "not_decided" not in body
+
     async def etcd_members(self) -> list[EtcdMember]:
         """Return the member list of this node's etcd."""
         members = (await self._call_etcd("cluster/member/list", {}))["members"]

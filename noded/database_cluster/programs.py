@@ -248,6 +248,10 @@ class Patroni(SeatProgram):
         if not await stop_postgresql(data):
             raise Unavailable("Leftover", "the exit of an earlier PostgreSQL server")
         self._clean_data_directory(data)
+        # Patroni exits if etcd reports no cluster version, which a new member does for a moment.
+        is_new = not (data / "PG_VERSION").exists()
+        if is_new and not await LocalMember(self.installation).has_etcd_version():
+            raise Unavailable("NoEtcd", "the first election of the etcd cluster")
         self._write_settings()
         account = seat_files.daemon_account(self.installation)
         return Child([str(packages.PATRONI_PROGRAM), settings], account, orphan_signal="TERM")
