@@ -299,13 +299,14 @@ def test_moving_a_floating_ip_ends_its_connections(harness: Harness) -> None:
         TcpConnection(harness.one.machine, FLOATING, 22),
         TcpConnection(a3.name, OUTSIDE, 7002),
     )
-    assert inbound.goes_on()
+    assert inbound.is_alive()
     router = harness.cloud.router
     moved = (msgspec.structs.replace(router.floating[0], inside=IPS[A2]),)
     harness.cloud.router = msgspec.structs.replace(router, floating=moved)
     harness.apply()
-    assert not inbound.goes_on()
-    assert shared.goes_on()
+    # The agent deletes connections in the background, after it has reported the new state.
+    until(lambda: not inbound.is_alive(), what="the end of the connection")
+    assert shared.is_alive()
     assert harness.comes_in(FLOATING, 22)
     harness.cloud.router = router
     harness.apply()
@@ -379,11 +380,11 @@ def test_security_groups_allow_and_deny(harness: Harness) -> None:
     assert not a1.pings(IPS[A2])
     assert a2.reaches(IPS[A1], 22)  # Replies are allowed back in.
     connection = TcpConnection(a1.name, IPS[A2], 80)
-    assert connection.goes_on()
+    assert connection.is_alive()
     harness.set_group(WEB, *ALL_OUT, Rule("ingress", "IPv4", "icmp", 8, 0, remote_group=OTHER))
     harness.cloud.members = {OTHER: (IPS[A3],)}
     harness.apply()
-    assert not connection.goes_on()
+    assert not connection.is_alive()
     connection.end()
     assert a3.pings(IPS[A2])
     assert not a1.pings(IPS[A2])
@@ -403,7 +404,7 @@ class TcpConnection:
             namespace, lambda: socket.create_connection((address, port), timeout=2)
         )
 
-    def goes_on(self) -> bool:
+    def is_alive(self) -> bool:
         """Return True if sent bytes are acknowledged within a second."""
         with contextlib.suppress(ConnectionError):
             self.socket.sendall(b"x" * 100)
