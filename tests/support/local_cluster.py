@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+import os
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Self
 
-from core.real import RealDisk, RealEnv
+from core.env import Buffer
+from core.real import RealDisk, RealEnv, RealFile
 from objectd.device import Device
 from objectd.identity import DeviceIdentity
 from objectd.index.lmdb import LmdbIndex
@@ -36,6 +40,33 @@ def ring_of(
         for number, address in enumerate(addresses)
     )
     return build.build(Draft(Settings(part_power, 7), policies, devices), None).epoch
+
+
+class UnsyncedFile(RealFile):
+    """A file whose appends take one iteration of the event loop, however busy the disk is."""
+
+    async def append_synced(self, buffers: Sequence[Buffer], cached: Collection[int] = ()) -> None:
+        await asyncio.sleep(0)
+        data = b"".join(buffers)
+        assert os.pwrite(self._fd, data, self._size) == len(data)
+        self._size += len(data)
+
+    def append_now(self, buffers: Sequence[Buffer]) -> bool:
+        return False
+
+
+class UnsyncedDisk(RealDisk):
+    """A disk without syncs. A slow sync would send a piece to a handoff, which tests would see."""
+
+    def open_append(self, path: str) -> RealFile:
+        return UnsyncedFile(self.root / path, self._writer, self._reader, self._ballast)
+
+
+async def wait_for_replies(cluster: Cluster) -> None:
+    """Wait until no call is in flight. A write returns before its last replica has replied."""
+    async with asyncio.timeout(60):
+        while any(link._pending for pair in cluster._links.values() for link in pair):
+            await asyncio.sleep(0.001)
 
 
 class LocalCluster:
@@ -69,7 +100,7 @@ class LocalCluster:
         path = self.root / f"d{number}"
         path.mkdir(exist_ok=True)
         identity = DeviceIdentity(number, f"d{number}", "test", self.epoch.settings.part_power, 7)
-        device = Device(self.env, RealDisk(path), LmdbIndex(path / "index"), identity)
+        device = Device(self.env, UnsyncedDisk(path), LmdbIndex(path / "index"), identity)
         placement = Placement(self.epoch, lambda _: None)
         server = ObjectServer(self.env, KEY, {number: device}, placement)
         await server.frames.listen(self.addresses[number])

@@ -26,7 +26,7 @@ from store.rebalance.measure import PlacementState
 from store.record import ObjectName
 from store.repair.plan import DeviceSummary
 from tests.support.compute_harness import ComputeHarness
-from tests.support.local_cluster import ring_of
+from tests.support.local_cluster import ring_of, wait_for_replies
 from tests.support.operate_harness import ACCOUNT, OperateHarness
 from tests.support.virtual_time import World, run
 from tests.unit.proxy_repair.replicas import draft, pieces
@@ -235,6 +235,7 @@ def test_why_object_explains_its_placement(tmp_path: Path) -> None:
     async def work(harness: OperateHarness) -> None:
         await harness.store.create_container(ACCOUNT, "c", policy=None, change={})
         await harness.store.put_object(ObjectName(ACCOUNT, "c", "a/b"), pieces(bytes(9000)), draft)
+        await wait_for_replies(harness.cluster)
         explanation = (await harness.get("/v1/why/object?container=c&name=a%2Fb"))["object"]
         assert (explanation["size"], len(explanation["blobs"])) == (9000, 1)
         assert [replica["state"] for replica in explanation["blobs"][0]["copies"]] == ["good"] * 3

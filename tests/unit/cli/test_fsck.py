@@ -31,7 +31,7 @@ from ring.store import RingStore
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 from store.record import ObjectName
-from tests.support.local_cluster import LocalCluster
+from tests.support.local_cluster import LocalCluster, wait_for_replies
 from tests.unit.cli.fsck_cluster import (
     ACCOUNT,
     BODY,
@@ -217,7 +217,7 @@ def create_stopped_cloud(data: Path, *, clean: bool = True) -> Installation:
         cluster.start()
         assert await cluster.wait_up(5)
         await fill(ClusterStore(cluster))
-        await asyncio.sleep(0.2)  # Wait for the third replicas to be written.
+        await wait_for_replies(cluster)
         cluster.close()
         await server.close(clean=clean)
 

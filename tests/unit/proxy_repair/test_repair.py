@@ -17,7 +17,7 @@ from store.layout import layout_of
 from store.record import ObjectName
 from store.repair.agent import PassResult, heal, run_repair_pass
 from store.repair.throttle import Throttle
-from tests.support.local_cluster import LocalCluster
+from tests.support.local_cluster import LocalCluster, wait_for_replies
 from tests.unit.proxy_repair.replicas import (
     ACCOUNT,
     CONTAINERS,
@@ -185,7 +185,7 @@ def test_moved_fragment_is_copied_and_lost_fragment_is_rebuilt(
         body = body_of("coded", 3_000_000)
         object_name = ObjectName(ACCOUNT, "coded", "o")
         stored = await cluster.store.put_object(object_name, pieces(body), draft)
-        await asyncio.sleep(0.1)
+        await wait_for_replies(cluster.cluster)
         [extent] = stored.record.manifest
         policy = cluster.cluster.policies[extent.policy]
         primaries = cluster.cluster.blob_targets(extent.blob, policy)
@@ -220,7 +220,7 @@ def test_corruption_found_by_a_read_is_repaired_immediately(tmp_path: Path, cont
         body = body_of(container, 300_000)
         object_name = ObjectName(ACCOUNT, container, "o")
         stored = await cluster.store.put_object(object_name, pieces(body), draft)
-        await asyncio.sleep(0.1)
+        await wait_for_replies(cluster.cluster)
         [extent] = stored.record.manifest
         policy = cluster.cluster.policies[extent.policy]
         layout = layout_of(policy, extent.blob_size)
@@ -256,7 +256,7 @@ def test_corrupt_register_is_restored(tmp_path: Path) -> None:
         body = body_of("plain", 5000)
         object_name = ObjectName(ACCOUNT, "plain", "o")
         await cluster.store.put_object(object_name, pieces(body), draft)
-        await asyncio.sleep(0.1)
+        await wait_for_replies(cluster.cluster)
         path = next(
             segment
             for segment in sorted(cluster.root.glob("d*/log/*.seg"))

@@ -19,7 +19,7 @@ from store.layout import FRAGMENT_BYTES_MIN, FULL_COPY, full_copy_bytes_max, lay
 from store.record import Extent
 from store.repair.agent import PassResult, run_repair_pass
 from store.repair.throttle import Throttle
-from tests.support.local_cluster import LocalCluster
+from tests.support.local_cluster import LocalCluster, wait_for_replies
 
 pytestmark = pytest.mark.usefixtures("patient_reads")
 
@@ -226,7 +226,7 @@ def pieces_of(cluster: LocalCluster, number: int) -> dict[bytes, bytes]:
 
 
 async def repair_until_complete(cluster: LocalCluster) -> None:
-    await asyncio.sleep(0.2)
+    await wait_for_replies(cluster.cluster)
     for _ in range(10):
         assert await cluster.cluster.wait_up(5)
         result = await run_repair_pass(cluster.cluster, cluster.store, Throttle(1e12))

@@ -22,7 +22,7 @@ from store.cluster import Target
 from store.record import Draft, ObjectName, ObjectRecord
 from store.repair.throttle import Throttle
 from store.sweep.orphans import OrphanSweep, SweepResult
-from tests.support.local_cluster import LocalCluster
+from tests.support.local_cluster import LocalCluster, wait_for_replies
 from tests.unit.proxy_repair.replicas import create_containers, draft, pieces, repair
 
 ACCOUNT = "AUTH_repair"
@@ -175,8 +175,12 @@ def test_upload_outliving_two_passes_fails_and_leaves_no_blobs(tmp_path: Path) -
 
     async def scenario(cluster: LocalCluster) -> None:
         async def slow(passes: int) -> AsyncIterator[bytes]:
+            earlier = stored_blob_ids(cluster)
             yield bytes(4 << 20)
-            await asyncio.sleep(0.3)
+            async with asyncio.timeout(60):
+                while stored_blob_ids(cluster) <= earlier:
+                    await asyncio.sleep(0.001)
+            await wait_for_replies(cluster.cluster)
             for _ in range(passes):
                 assert (await sweep(cluster)).problem == ""
             yield b"end"
