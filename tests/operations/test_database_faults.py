@@ -212,8 +212,8 @@ def test_abandoned_commit_stays_invisible_until_a_standby_has_it(
                 await assert_all_unavailable(
                     *([writer] if end == "timeout" else []),
                     *(
-                        write(one)
-                        for one in (harness.direct, harness.relayed)
+                        write(database)
+                        for database in (harness.direct, harness.relayed)
                         for _ in range(QUEUED)
                     ),
                 )

@@ -47,14 +47,16 @@ def seeds() -> list[bytes]:
 def check(mode: int, data: bytes) -> bool:
     server_type = ApiServer if mode & 1 else HttpServer
     data = data.replace(FILLER, b"a" * 7000, 100)
-    whole = run(lambda _: _serve(server_type, split(data, 1 << 18)))
+    unsplit = run(lambda _: _serve(server_type, split(data, 1 << 18)))
     pieces = run(lambda _: _serve(server_type, split(data, mode >> 1)))
     # A malformed request discards the requests that are still queued, so one list may be shorter.
-    assert whole[: len(pieces)] == pieces[: len(whole)], "the requests depend on the packet sizes"
-    requests = max(whole, pieces, key=len)
+    assert unsplit[: len(pieces)] == pieces[: len(unsplit)], (
+        "the requests depend on the packet sizes"
+    )
+    requests = max(unsplit, pieces, key=len)
     for request, body in zip(requests, _reference_bodies(data), strict=False):
         assert request.body in {None, body}, "h11 finds another end of the request"
-    return bool(whole) and whole == pieces
+    return bool(unsplit) and unsplit == pieces
 
 
 async def _serve(server_type: type[Listener], pieces: list[bytes]) -> list[Received]:

@@ -53,13 +53,13 @@ def seeds() -> list[bytes]:
 
 
 def check(mode: int, data: bytes) -> bool:
-    whole = run(lambda _: _serve(mode, [data]))
+    unsplit = run(lambda _: _serve(mode, [data]))
     pieces = run(lambda _: _serve(mode, split(data, mode >> 1)))
-    if whole is None or pieces is None:
+    if unsplit is None or pieces is None:
         return False
     # Requests run concurrently, so only the set of replies is fixed, and not their order or data.
-    assert whole == pieces, "the replies depend on the packet sizes"
-    return len(whole) == len(Command) - 1
+    assert unsplit == pieces, "the replies depend on the packet sizes"
+    return len(unsplit) == len(Command) - 1
 
 
 class _Client(MemoryTransport):

@@ -165,7 +165,7 @@ def test_read_only_volumes_are_attached_read_only(harness: BlockStorageHarness) 
 
 
 @pytest.mark.parametrize(
-    "given",
+    "fields",
     [
         {},
         {"volume_uuid": "x"},
@@ -176,8 +176,8 @@ def test_read_only_volumes_are_attached_read_only(harness: BlockStorageHarness) 
         {"volume_uuid": INSTANCE, "connector": {"host": 7}},
     ],
 )
-def test_invalid_attachment_body_returns_400(harness: BlockStorageHarness, given: object) -> None:
-    assert harness.call("POST", "/attachments", {"attachment": given}).status == 400
+def test_invalid_attachment_body_returns_400(harness: BlockStorageHarness, fields: object) -> None:
+    assert harness.call("POST", "/attachments", {"attachment": fields}).status == 400
 
 
 def test_qos_limits_are_applied_to_the_export(harness: BlockStorageHarness) -> None:

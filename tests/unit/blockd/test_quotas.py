@@ -51,11 +51,11 @@ def test_volume_types_have_separate_quotas(harness: BlockStorageHarness) -> None
 
 
 @pytest.mark.parametrize(
-    "given",
+    "fields",
     [{"apples": 1}, {"volumes": -2}, {"volumes": "many"}, {"volumes": True}, {"volumes": 2**31}],
 )
-def test_invalid_quota_values_return_400(harness: BlockStorageHarness, given: object) -> None:
-    assert harness.admin("PUT", DEMO_QUOTA_PATH, {"quota_set": given}).status == 400
+def test_invalid_quota_values_return_400(harness: BlockStorageHarness, fields: object) -> None:
+    assert harness.admin("PUT", DEMO_QUOTA_PATH, {"quota_set": fields}).status == 400
 
 
 def test_only_admin_can_set_quotas(harness: BlockStorageHarness) -> None:

@@ -40,7 +40,7 @@ def test_attached_volume_is_flushed_before_snapshot(harness: BlockStorageHarness
 
 
 @pytest.mark.parametrize(
-    ("given", "status"),
+    ("fields", "status"),
     [
         ({}, 400),
         ({"volume_id": None}, 404),
@@ -50,10 +50,10 @@ def test_attached_volume_is_flushed_before_snapshot(harness: BlockStorageHarness
     ],
 )
 def test_invalid_snapshot_request_is_rejected(
-    harness: BlockStorageHarness, given: object, status: int
+    harness: BlockStorageHarness, fields: object, status: int
 ) -> None:
     """An invalid body gives 400, and a missing volume gives 404."""
-    assert harness.call("POST", "/snapshots", {"snapshot": given}).status == status
+    assert harness.call("POST", "/snapshots", {"snapshot": fields}).status == status
 
 
 def test_update_snapshot_status_validates_state_and_progress(harness: BlockStorageHarness) -> None:

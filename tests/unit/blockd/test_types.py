@@ -171,11 +171,11 @@ def test_project_can_have_its_own_default_type(harness: BlockStorageHarness) -> 
 
 
 @pytest.mark.parametrize(
-    "given",
+    "fields",
     [{}, {"name": ""}, {"name": " "}, {"name": "x" * 256}, {"name": "a", "is_public": 5}],
 )
-def test_invalid_volume_type_returns_400(harness: BlockStorageHarness, given: object) -> None:
-    assert harness.admin("POST", "/types", {"volume_type": given}).status == 400
+def test_invalid_volume_type_returns_400(harness: BlockStorageHarness, fields: object) -> None:
+    assert harness.admin("POST", "/types", {"volume_type": fields}).status == 400
 
 
 def test_unscheduled_volume_is_deleted_immediately(harness: BlockStorageHarness) -> None:

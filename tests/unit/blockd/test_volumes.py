@@ -80,7 +80,7 @@ def test_point_in_time_clone(harness: BlockStorageHarness) -> None:
 
 
 @pytest.mark.parametrize(
-    "given",
+    "fields",
     [
         {},
         {"size": 0},
@@ -103,9 +103,9 @@ def test_point_in_time_clone(harness: BlockStorageHarness) -> None:
         {"size": 1, "group_id": "x\0y"},
     ],
 )
-def test_invalid_volume_request_returns_400(harness: BlockStorageHarness, given: object) -> None:
+def test_invalid_volume_request_returns_400(harness: BlockStorageHarness, fields: object) -> None:
     """The error is in Cinder's format, and no volume is created."""
-    reply = harness.call("POST", "/volumes", {"volume": given})
+    reply = harness.call("POST", "/volumes", {"volume": fields})
     assert reply.status == 400, reply
     assert reply.body["badRequest"]["code"] == 400
     assert harness.call("GET", "/volumes").body["volumes"] == []

@@ -200,14 +200,14 @@ def test_resize_provides_the_flavors_ephemeral_and_swap_disks(
     assert sqlite_harness.act(name, "resize", {"flavorRef": "9"}).status == 400
 
 
-@pytest.mark.parametrize("given", [None, {"host": None}])
+@pytest.mark.parametrize("fields", [None, {"host": None}])
 def test_a_cold_migration_moves_a_server_and_copies_no_disk(
-    sqlite_harness: ComputeHarness, given: Any
+    sqlite_harness: ComputeHarness, fields: Any
 ) -> None:
     row = sqlite_harness.boot()
     name, before = row["id"], row["OS-EXT-SRV-ATTR:host"]
     volumes = set(sqlite_harness.volumes.all_volumes)
-    assert sqlite_harness.act(name, "migrate", given, who="admin").status == 202
+    assert sqlite_harness.act(name, "migrate", fields, who="admin").status == 202
     assert sqlite_harness.show(name)["OS-EXT-SRV-ATTR:host"] != before
     listed = sqlite_harness.admin("GET", f"/os-services?host={before}&binary=nova-compute").body[
         "services"

@@ -179,8 +179,8 @@ def test_another_project_cannot_tag_by_uuid(shop: Shop) -> None:
 
 def test_an_ec2_id_finds_its_stack(shop: Shop) -> None:
     instance_id = ids.INSTANCE.ec2_id(shop.outputs["Web"])
-    found = shop.harness.aws("DescribeStackResources", PhysicalResourceId=instance_id)
-    assert {resource["StackName"] for resource in found["StackResources"]} == {"shop"}
+    matches = shop.harness.aws("DescribeStackResources", PhysicalResourceId=instance_id)
+    assert {resource["StackName"] for resource in matches["StackResources"]} == {"shop"}
 
 
 def test_changing_the_form_of_an_id_replaces_nothing(

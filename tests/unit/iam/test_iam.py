@@ -103,7 +103,7 @@ def test_access_key_can_be_deactivated_and_deleted(harness: IamHarness) -> None:
 
 
 @pytest.mark.parametrize(
-    ("action", "given", "expected"),
+    ("action", "fields", "expected"),
     [
         ("CreateUser", {"UserName": "Ann"}, "EntityAlreadyExists"),
         ("CreateUser", {"UserName": "a/b"}, "ValidationError"),
@@ -139,14 +139,14 @@ def test_access_key_can_be_deactivated_and_deleted(harness: IamHarness) -> None:
     ],
 )  # fmt: skip
 def test_error_codes_match_aws(
-    harness: IamHarness, action: str, given: dict[str, Any], expected: str
+    harness: IamHarness, action: str, fields: dict[str, Any], expected: str
 ) -> None:
     """The cases cover duplicates, missing entities, conflicts, limits and invalid input.
 
     They also cover unimplemented features.
     """
     harness.user("ann")
-    assert error_code(harness.aws(action, **given)) == expected
+    assert error_code(harness.aws(action, **fields)) == expected
 
 
 def test_policies_too_expensive_in_combination_are_rejected(harness: IamHarness) -> None:

@@ -69,7 +69,7 @@ def test_queued_image_has_no_data(harness: ImageHarness) -> None:
 
 
 @pytest.mark.parametrize(
-    ("wanted", "begin", "end"),
+    ("byte_range", "begin", "end"),
     [
         ("bytes=0-0", 0, 1),
         ("bytes=10-19", 10, 20),
@@ -80,23 +80,24 @@ def test_queued_image_has_no_data(harness: ImageHarness) -> None:
     ],
 )
 def test_range_request_returns_partial_content(
-    harness: ImageHarness, wanted: str, begin: int, end: int
+    harness: ImageHarness, byte_range: str, begin: int, end: int
 ) -> None:
     """A single range returns 206 with a Content-Range header."""
     data = bytes(range(100))
     image = harness.image(data)["id"]
-    reply = harness.call("GET", f"/v2/images/{image}/file", headers={"range": wanted})
+    reply = harness.call("GET", f"/v2/images/{image}/file", headers={"range": byte_range})
     assert (reply.status, reply.raw) == (206, data[begin:end])
     assert reply.headers["content-range"] == f"bytes {begin}-{end - 1}/100"
 
 
 @pytest.mark.parametrize(
-    "wanted", ["bytes=100-", "bytes=5-4", "bytes=-0", "bytes=-", "bytes=0-1,3-4", "lines=1-2", "x"]
+    "byte_range",
+    ["bytes=100-", "bytes=5-4", "bytes=-0", "bytes=-", "bytes=0-1,3-4", "lines=1-2", "x"],
 )
-def test_invalid_range_is_rejected(harness: ImageHarness, wanted: str) -> None:
+def test_invalid_range_is_rejected(harness: ImageHarness, byte_range: str) -> None:
     """The response is 416 and includes the size."""
     image = harness.image(bytes(100))["id"]
-    reply = harness.call("GET", f"/v2/images/{image}/file", headers={"range": wanted})
+    reply = harness.call("GET", f"/v2/images/{image}/file", headers={"range": byte_range})
     assert reply.status == 416
     assert reply.headers["content-range"] == "bytes */100"
 

@@ -128,7 +128,7 @@ def test_admins_can_list_alarms_of_all_projects(harness: TelemetryHarness) -> No
 
 
 @pytest.mark.parametrize(
-    ("given", "told"),
+    ("fields", "reason"),
     [
         (metric_alarm(name=None), "field/attribute name"),
         (metric_alarm(type="magic"), "field/attribute type"),
@@ -157,15 +157,15 @@ def test_admins_can_list_alarms_of_all_projects(harness: TelemetryHarness) -> No
     ],
 )
 def test_invalid_definition_is_rejected(
-    harness: TelemetryHarness, given: dict[str, Any], told: str
+    harness: TelemetryHarness, fields: dict[str, Any], reason: str
 ) -> None:
-    status, message = create_alarm_error(harness, given)
+    status, message = create_alarm_error(harness, fields)
     assert status == 400
-    assert told in message
+    assert reason in message
 
 
 @pytest.mark.parametrize(
-    ("given", "what"),
+    ("fields", "what"),
     [
         (event_alarm(ok_actions=["trust+zaqar://?queue_name=a"]), "queues are disabled"),
         (event_alarm(ok_actions=["trust+heat://"]), "load balancers"),
@@ -173,9 +173,9 @@ def test_invalid_definition_is_rejected(
     ],
 )
 def test_unimplemented_action_is_rejected_with_a_reason(
-    harness: TelemetryHarness, given: dict[str, Any], what: str
+    harness: TelemetryHarness, fields: dict[str, Any], what: str
 ) -> None:
-    status, message = create_alarm_error(harness, given)
+    status, message = create_alarm_error(harness, fields)
     assert status == 501
     assert what in message
 
@@ -294,8 +294,8 @@ def test_restricted_credentials_cannot_create_or_update_alarms(harness: Telemetr
 
 
 @pytest.mark.parametrize(
-    "given", [{"=": {"severity": []}}, {"=": {"severity": {}}}, {"<": {"enabled": True}}]
+    "fields", [{"=": {"severity": []}}, {"=": {"severity": {}}}, {"<": {"enabled": True}}]
 )
-def test_incomparable_filter_values_are_rejected(harness: TelemetryHarness, given: Any) -> None:
-    query_body = {"filter": json.dumps(given)}
+def test_incomparable_filter_values_are_rejected(harness: TelemetryHarness, fields: Any) -> None:
+    query_body = {"filter": json.dumps(fields)}
     assert harness.alarming("POST", "/v2/query/alarms", query_body).status == 400

@@ -147,7 +147,7 @@ def test_undecodable_body_is_rejected(harness: TelemetryHarness, body: bytes) ->
 
 
 @pytest.mark.parametrize(
-    ("path", "given"),
+    ("path", "fields"),
     [
         ("query", {}),
         ("query", {"query": "("}),
@@ -166,9 +166,9 @@ def test_undecodable_body_is_rejected(harness: TelemetryHarness, body: bytes) ->
     ],
 )
 def test_invalid_query_returns_400_with_a_message(
-    harness: TelemetryHarness, path: str, given: dict[str, Any]
+    harness: TelemetryHarness, path: str, fields: dict[str, Any]
 ) -> None:
-    status, message = get_prometheus(harness, path, **given)
+    status, message = get_prometheus(harness, path, **fields)
     assert status == 400
     assert message
 
@@ -369,11 +369,11 @@ def test_slow_query_returns_a_timeout_error(harness: TelemetryHarness) -> None:
     assert (status, message) == (503, "query timed out in expression evaluation")
 
 
-@pytest.mark.parametrize("one", [b"\x1a\x00", b"\x0a\x00", b"\x0a\x02\x0a\x00"])
+@pytest.mark.parametrize("candidate", [b"\x1a\x00", b"\x0a\x00", b"\x0a\x02\x0a\x00"])
 def test_highly_compressed_body_causes_only_bounded_work(
-    harness: TelemetryHarness, one: bytes
+    harness: TelemetryHarness, candidate: bytes
 ) -> None:
-    raw = bytes(cramjam.snappy.compress_raw(one * 1_100_000))
+    raw = bytes(cramjam.snappy.compress_raw(candidate * 1_100_000))
     assert len(raw) < 250_000
     reply = harness.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus")
     assert (reply.status, "the request has more than" in reply.body["error"]) == (400, True)
@@ -405,7 +405,7 @@ def test_matchers_per_selector_are_limited(harness: TelemetryHarness) -> None:
 
 
 @pytest.mark.parametrize(
-    ("times", "found"),
+    ("times", "matches"),
     [
         ({}, ["both", "new", "old"]),
         ({"start": -100}, ["both", "new"]),
@@ -416,7 +416,7 @@ def test_matchers_per_selector_are_limited(harness: TelemetryHarness) -> None:
     ],
 )
 def test_series_and_labels_are_filtered_by_time_range(
-    harness: TelemetryHarness, times: dict[str, int], found: list[str]
+    harness: TelemetryHarness, times: dict[str, int], matches: list[str]
 ) -> None:
     now_s, name = harness.meterd.now_us() // 1_000_000, "timed" + harness.meterd.new_id()[:8]
     ages = {"old": [90_000], "new": [0], "both": [90_000, 0]}
@@ -432,11 +432,13 @@ def test_series_and_labels_are_filtered_by_time_range(
         == 204
     )
     params: dict[str, Any] = {"match[]": name} | {key: now_s + at for key, at in times.items()}
-    assert sorted(labels["age"] for labels in get_prometheus(harness, "series", **params)) == found
-    assert get_prometheus(harness, "label/age/values", **params) == found
+    assert (
+        sorted(labels["age"] for labels in get_prometheus(harness, "series", **params)) == matches
+    )
+    assert get_prometheus(harness, "label/age/values", **params) == matches
     assert [
         label for label in get_prometheus(harness, "labels", **params) if label in ages
-    ] == found
+    ] == matches
 
 
 def test_unbounded_time_range_of_the_prometheus_client_is_accepted(

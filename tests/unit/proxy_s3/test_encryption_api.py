@@ -97,30 +97,30 @@ METHODS = [
 ]
 
 
-@pytest.mark.parametrize(("asked", "told", "reading"), METHODS)
+@pytest.mark.parametrize(("requested", "reported", "reading"), METHODS)
 def test_object_is_encrypted_with_the_requested_method(
-    harness, s3, bucket, asked, told, reading
+    harness, s3, bucket, requested, reported, reading
 ) -> None:
     """Responses report the method, and the store holds no plaintext.
 
     Ranges, sizes and conditions refer to the plaintext.
     """
     text = b"no plain text on disks"
-    put = s3.put_object(Bucket=bucket, Key="k", Body=text, **asked)
+    put = s3.put_object(Bucket=bucket, Key="k", Body=text, **requested)
     got = s3.get_object(Bucket=bucket, Key="k", ChecksumMode="ENABLED", **reading)
     head = s3.head_object(Bucket=bucket, Key="k", **reading)
     assert got["Body"].read() == text
     assert got["ChecksumCRC32"] == put["ChecksumCRC32"]
     assert head["ContentLength"] == len(text)
     for response in (put, got, head):
-        assert {name: response.get(name) for name in told} == told
+        assert {name: response.get(name) for name in reported} == reported
     is_md5 = put["ETag"] == f'"{hashlib.md5(text).hexdigest()}"'
-    assert is_md5 == (told.get("ServerSideEncryption") == "AES256")
+    assert is_md5 == (reported.get("ServerSideEncryption") == "AES256")
     assert put["ETag"] == head["ETag"] == s3.list_objects(Bucket=bucket)["Contents"][0]["ETag"]
     part = s3.get_object(Bucket=bucket, Key="k", Range="bytes=3-7", IfMatch=put["ETag"], **reading)
     assert (part["Body"].read(), part["ContentRange"]) == (text[3:8], f"bytes 3-7/{len(text)}")
     assert b"plain" not in stored_bytes(harness, bucket)
-    context = asked.get("SSEKMSEncryptionContext")
+    context = requested.get("SSEKMSEncryptionContext")
     assert (put.get("SSEKMSEncryptionContext"), "SSEKMSEncryptionContext" in head) == (
         context,
         False,

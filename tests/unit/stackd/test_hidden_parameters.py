@@ -186,7 +186,7 @@ def resources_using(value: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(
-    ("kind", "given", "value", "word"),
+    ("kind", "fields", "value", "word"),
     [
         ("string", SECRET, {"get_param": "secret"}, SECRET),
         ("string", "me:s3same", {"str_split": [":", {"get_param": "secret"}, 1]}, "s3same"),
@@ -196,13 +196,13 @@ def resources_using(value: Any) -> dict[str, Any]:
 )
 @pytest.mark.parametrize("maker", ["demo", "demo:admin"])
 def test_values_derived_from_hidden_parameter_do_not_leak(
-    harness: OrchestrationHarness, maker: str, kind: str, given: Any, value: Any, word: str
+    harness: OrchestrationHarness, maker: str, kind: str, fields: Any, value: Any, word: str
 ) -> None:
     """They reach neither a reader nor, in an administrator's stack, a member."""
     template = template_of(**resources_using(value)) | {
         "parameters": {"secret": HIDDEN_PARAMETER | {"type": kind}}
     }
-    options = {"files": {"in.yaml": json.dumps(INNER)}, "parameters": {"secret": given}}
+    options = {"files": {"in.yaml": json.dumps(INNER)}, "parameters": {"secret": fields}}
     assert harness.create(template, "one", maker, **options)["stack_status"] == "CREATE_COMPLETE"
     assert leaking_requests(harness, "demo:reader", word) == []
     if maker != "demo":

@@ -298,7 +298,7 @@ NETWORK_PROPERTIES: Any = {
 
 
 @pytest.mark.parametrize(
-    ("kind", "value", "one"),
+    ("kind", "value", "candidate"),
     [
         (
             "json",
@@ -318,9 +318,9 @@ NETWORK_PROPERTIES: Any = {
     ],
 )
 def test_policies_and_ports_may_be_unresolved(
-    harness: OrchestrationHarness, kind: str, value: Any, one: Any
+    harness: OrchestrationHarness, kind: str, value: Any, candidate: Any
 ) -> None:
-    inner = template_of(one=one) | {"parameters": {"it": {"type": kind}}}
+    inner = template_of(one=candidate) | {"parameters": {"it": {"type": kind}}}
     it = resource("in.yaml", it={"get_attr": ["first", "value"]})
     template = template_of(first=resource("OS::Heat::Value", value=value), it=it)
     request = {"template": template, "files": {"in.yaml": json.dumps(inner)}}

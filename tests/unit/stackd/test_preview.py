@@ -84,7 +84,7 @@ def test_update_matches_its_preview(tmp_path: Path, seed: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "given", "name", "attribute"),
+    ("kind", "fields", "name", "attribute"),
     [
         ("OS::Heat::Value", {}, "value", "value"),
         (TEST_RESOURCE, {}, "value", "output"),
@@ -92,13 +92,13 @@ def test_update_matches_its_preview(tmp_path: Path, seed: int) -> None:
     ],
 )
 def test_in_place_update_may_replace_a_dependent_resource(
-    harness: OrchestrationHarness, kind: str, given: dict[str, Any], name: str, attribute: str
+    harness: OrchestrationHarness, kind: str, fields: dict[str, Any], name: str, attribute: str
 ) -> None:
     """A resource that reads the changed attribute is replaced; one that reads the ID is not."""
 
     def body(value: str) -> dict[str, Any]:
         return template_of(
-            first=resource(kind, **given, **{name: value}),
+            first=resource(kind, **fields, **{name: value}),
             told=resource(SOFTWARE_CONFIG, config={"get_attr": ["first", attribute]}),
             named=resource(SOFTWARE_CONFIG, config={"get_resource": "first"}),
         )

@@ -26,7 +26,7 @@ from tests.unit.stackd.templates import NEUTRON_PREFIX, server
 
 
 @pytest.mark.parametrize(
-    ("one", "words"),
+    ("candidate", "words"),
     [
         (resource("OS::Neutron::Net", qos_policy="gold"), "qos_policy is not supported"),
         (resource("OS::Neutron::Port"), "network or network_id not assigned"),
@@ -53,9 +53,9 @@ from tests.unit.stackd.templates import NEUTRON_PREFIX, server
     ],
 )
 def test_properties_that_would_be_ignored_are_rejected(
-    harness: OrchestrationHarness, one: Any, words: str
+    harness: OrchestrationHarness, candidate: Any, words: str
 ) -> None:
-    body = {"stack_name": "one", "template": template_of(one=one)}
+    body = {"stack_name": "one", "template": template_of(one=candidate)}
     for path in ("/stacks", "/stacks/preview"):
         reply = harness.stack("POST", path, body)
         assert reply.status == 400

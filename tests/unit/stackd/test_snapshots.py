@@ -232,17 +232,17 @@ def test_nested_stack_cannot_be_snapshotted_directly(harness: OrchestrationHarne
 
 
 @pytest.mark.parametrize(
-    "given", [{"size": 1, "imageRef": IMAGE}, {"if": [True, {"size": 1, "image": IMAGE}, {}]}]
+    "fields", [{"size": 1, "imageRef": IMAGE}, {"if": [True, {"size": 1, "image": IMAGE}, {}]}]
 )
 def test_restored_server_boots_from_the_restored_volume(
-    harness: OrchestrationHarness, given: Any
+    harness: OrchestrationHarness, fields: Any
 ) -> None:
     """The way that the template specifies the volume's source does not matter."""
     disks = [{"volume_id": {"get_resource": "disk"}}]
     server = resource(
         SERVER["type"], flavor="f1", networks=[{"network": NETWORK}], block_device_mapping_v2=disks
     )
-    harness.create(template_of(server=server, disk=DISK | {"properties": given}))
+    harness.create(template_of(server=server, disk=DISK | {"properties": fields}))
     first, disks = take_snapshot(harness, "first"), disk_ids(harness)
     restore_snapshot(harness, first)
     server_detail = harness.show(harness.resources()["server"]["physical_resource_id"])

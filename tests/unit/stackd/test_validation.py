@@ -53,7 +53,7 @@ def test_missing_service_error_can_be_ignored(
 
 
 @pytest.mark.parametrize(
-    "one",
+    "candidate",
     [
         resource("OS::Neutron::Pool", protocol="HTTP"),
         resource("AWS::SNS::Topic", TracingConfig="Active"),
@@ -62,11 +62,11 @@ def test_missing_service_error_can_be_ignored(
     ],
 )
 def test_valid_but_uncreatable_resource_gives_a_warning(
-    harness: OrchestrationHarness, one: Any
+    harness: OrchestrationHarness, candidate: Any
 ) -> None:
-    status, text = submit_template(harness, "/stacks/preview", template_using(one))
+    status, text = submit_template(harness, "/stacks/preview", template_using(candidate))
     assert status == 400
-    assert submit_template(harness, "/validate", template_using(one)) == (200, text)
+    assert submit_template(harness, "/validate", template_using(candidate)) == (200, text)
 
 
 def test_ignoring_errors_still_validates_everything_else(harness: OrchestrationHarness) -> None:
