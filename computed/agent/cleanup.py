@@ -25,7 +25,6 @@ from core.installation import Installation
 from core.observability import log as logs
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
-from core.runtime.netns import host_namespace
 
 log = logging.getLogger("ringstack.compute")
 
@@ -97,15 +96,19 @@ async def clean_up(data: Path) -> None:
     """Stop all guests of a cloud on this machine, and then libvirtd."""
     installation = Installation(data)
     paths = HostPaths.of(installation, installation.config())
-    libvirtd = Libvirtd(paths.directory, host_namespace(installation))
+    # systemd unmounts the network namespaces when the machine shuts down, and this needs none.
+    libvirtd = Libvirtd(paths.directory, "", [installation.volume_sockets])
     if installation.config().cluster_listen is not None:
         await announce_shutdown(installation, paths.host)
-    if not libvirtd.pid():
+    if not libvirtd.pid() and not libvirtd.has_recorded_guests():
+        await libvirtd.stop()  # virtlogd may still run.
         return
     no_capacity = Capacity(0, 0, 0, "", 0, paths.host)
     host_settings = HostSettings("", str(paths.guest_dir))
     hypervisor = LibvirtHypervisor(RealEnv(), libvirtd.uri, host_settings, no_capacity)
     try:
+        if not libvirtd.pid():
+            await libvirtd.start(paths.host_uuid(RealEnv()))
         await stop_all(hypervisor)
     except RingstackError as error:
         log.warning("guests could not be stopped gracefully: %s", error.message)

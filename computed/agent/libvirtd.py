@@ -101,6 +101,8 @@ fi
 mount -t proc -o hidepid=2 proc /proc
 ulimit -c 0  # a guest that crashes its QEMU would leave all its memory on our disk
 cd "$1"  # the log path of libvirtd must not contain spaces
+# libvirtd would exit with the system bus, which stops before the guests during a reboot.
+export DBUS_SYSTEM_BUS_ADDRESS=unix:path=/dev/null
 exec libvirtd -f /etc/libvirt/libvirtd.conf -p "$1/libvirtd.pid"
 """
 # The account only probes QEMU's capabilities. Each domain names its own user (see `domain_xml`).
@@ -153,6 +155,10 @@ class Libvirtd:
     def pid(self) -> int:
         """Return the PID of libvirtd, or 0 if it is not running."""
         return _running_pid(self._pid_file)
+
+    def has_recorded_guests(self) -> bool:
+        """Return True if guests were running when libvirtd last ran."""
+        return any((self.run_directory / "qemu").glob("*.xml"))
 
     def _config_files(self, host_uuid: str) -> dict[Path, bytes]:
         libvirtd_conf = (

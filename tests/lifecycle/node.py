@@ -168,6 +168,8 @@ class PackageNode(Node):
     def reboot(self) -> None:
         super().reboot()
         self._wait_for_units()
+        # A guest that outlives its unit loses its disks, and with them its unsynced data.
+        assert "remains running after unit stopped" not in self.run("journalctl", "--boot=-1")
 
     def _unit_values(self, name: str) -> set[str]:
         return set(self.run("systemctl", "show", "--value", "--property", name, *UNITS).split())
@@ -221,7 +223,7 @@ class SourceNode(Node):
         self.start()
 
     def start(self) -> None:
-        if not self.succeeds("status"):
+        if not self.json("status")["running"]:
             self.ringstack("up", "--detach")
 
     def stop(self) -> None:

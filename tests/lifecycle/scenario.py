@@ -78,7 +78,6 @@ class Scenario:
         for zone in (2, 3):
             self._join(first, zone)
         assert not any(node.path(DATA / "keys/signing.key").exists() for node in self.nodes[1:])
-        first.ringstack("ring", "throttle", "1000")  # The default rate yields to the guests.
         first.ringstack("ring", "apply")
 
     def enable_high_availability(self) -> None:

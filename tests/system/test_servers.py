@@ -297,3 +297,17 @@ def test_stopping_the_cloud_leaves_no_guest_and_no_network(
     assert not list((cloud.data / "compute").glob("*.pid"))
     cloud.up(guests=True)
     wait_until(lambda: len(list_namespaces(prefix)) > 1)
+
+
+@pytest.mark.long
+def test_stopping_the_cloud_ends_guests_although_libvirtd_has_exited(cloud: RunningCloud) -> None:
+    options = ("--image", "guest", "--flavor", "tiny", "--network", "private", "--wait")
+    wait_until(lambda: host_is_up(cloud))
+    server = openstack_json(cloud, "server", "create", *options, "orphan")
+    assert isinstance(server, dict)
+    search = ["pgrep", "-f", f"qemu-system.*-uuid {server['id']}"]
+    subprocess.run(search, check=True)
+    os.kill(cloud.pid("compute"), signal.SIGSTOP)  # The agent would restart libvirtd.
+    kill(int((cloud.data / "compute" / "libvirtd.pid").read_text()))
+    cloud.down()
+    assert subprocess.run(search, check=False).returncode == 1
