@@ -10,9 +10,10 @@ others, and the same reads rebuild all other missing fragments of its stripe.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections import defaultdict
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -179,7 +180,7 @@ class BlobRepair:
 
     async def _list_pieces(
         self, target: Target, task: Fill | Release
-    ) -> AsyncIterator[maintenance_wire.BlobRow]:
+    ) -> AsyncGenerator[maintenance_wire.BlobRow, None]:
         """Yield the pieces that a device holds for one policy and partition."""
         after = b""
         listed = self._listed.get((target.device, task.policy, task.partition))
@@ -309,12 +310,13 @@ class BlobRepair:
         source = self._targets[group[0].device]
         page: list[bytes] = []
         for release in group:
-            async for row in self._list_pieces(source, release):
-                if row.fragment == release.piece:
-                    page.append(row.blob)
-                if len(page) >= BLOBS_PAGE:
-                    await self._release_pieces(source, release, page)
-                    page = []
+            async with contextlib.aclosing(self._list_pieces(source, release)) as rows:
+                async for row in rows:
+                    if row.fragment == release.piece:
+                        page.append(row.blob)
+                    if len(page) >= BLOBS_PAGE:
+                        await self._release_pieces(source, release, page)
+                        page = []
         if page:
             await self._release_pieces(source, group[0], page)
 

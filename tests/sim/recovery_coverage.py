@@ -19,7 +19,7 @@ import coverage
 ROOT = Path(__file__).parents[2]
 # The limit on each package's unexecuted lines. Lower it after adding tests. It has a margin of
 # ten lines, because the tests with real files and sockets do not always take the same branches.
-PACKAGES = {"objectd": 232, "store": 265, "volume": 379}
+PACKAGES = {"objectd": 220, "store": 225, "volume": 372}
 EXEMPTION = "# Not covered:"  # On the `except` line or the next one, and followed by a reason.
 # The arguments of concurrent pytest processes. Code that only a mutant reaches does not count.
 RUNS = (
@@ -29,6 +29,7 @@ RUNS = (
         *(f"tests/unit/proxy_{name}" for name in ("rebalance", "repair", "store", "sweep")),
         *("tests/unit/objectd", "tests/unit/volume", "tests/model/test_torn_log.py", "tests/fuzz"),
         *("tests/contract/test_index.py", "tests/property/test_keyed_lock.py"),
+        "tests/model/test_listing.py",
     ],
 )
 

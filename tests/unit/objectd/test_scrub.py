@@ -302,6 +302,23 @@ def test_corruption_is_detected_in_every_index_table(table: bytes) -> None:
     on_node(scenario)
 
 
+def test_requested_round_starts_at_once_and_finds_damage() -> None:
+    async def scenario(node: Node) -> None:
+        await node.put_blob(b"b" * 16, b"needle" * 100)
+        scrub = Scrub(node.device)
+        await scrub.run_round()
+        task = asyncio.create_task(scrub.run())
+        node.flip(b"needle" * 100)
+        await asyncio.sleep(10)
+        assert node.device.status().damaged == 0
+        scrub.begin(MIB)
+        await asyncio.sleep(10)
+        assert node.device.status().damaged == 1
+        task.cancel()
+
+    on_node(scenario)
+
+
 def test_scrub_respects_its_rate_and_resumes_its_position() -> None:
     """The rate is lower while clients are busy, and a restart does not reset the round."""
 

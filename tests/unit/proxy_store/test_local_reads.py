@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from core.real import RealEnv
+from core.real import RealDisk, RealEnv
 from objectd import wire
 from objectd.maintenance import compact
 from store.contract import Draft, ObjectName
@@ -170,5 +170,21 @@ def test_removed_and_idle_files_are_closed_soon(tmp_path: Path) -> None:
         assert await files.wait_open(paths[0]) is None
         assert files.is_unreadable(paths[0])
         files.close()
+
+    asyncio.run(scenario())
+
+
+def test_read_uses_objectd_if_the_located_file_has_vanished(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario() -> None:
+        async with LocalCluster(tmp_path) as local:
+            monkeypatch.setattr(RealDisk, "shared_path", lambda *_: str(tmp_path / "removed"))
+            stored_object = await store_and_cache_location(local)
+            for _ in range(3):
+                before = blob_read_count(local)
+                assert await read_range(local, stored_object, 0, len(BODY)) == BODY
+                assert blob_read_count(local) > before
+            assert local.cluster.files.is_unreadable(str(tmp_path / "removed"))
 
     asyncio.run(scenario())

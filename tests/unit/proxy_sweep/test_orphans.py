@@ -74,8 +74,11 @@ def run(root: Path, scenario) -> None:
 
 
 @pytest.mark.parametrize("slice_blobs", [1, 9, 1000])
-def test_only_orphans_are_deleted_after_two_passes(tmp_path: Path, slice_blobs: int) -> None:
+def test_only_orphans_are_deleted_after_two_passes(
+    tmp_path: Path, slice_blobs: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Objects and copies of deleted objects stay readable, for any slice size."""
+    monkeypatch.setattr("store.sweep.orphans.BLOBS_PAGE", 2)  # A slice consists of whole pages.
 
     async def scenario(cluster: LocalCluster) -> None:
         for container in CONTAINERS:

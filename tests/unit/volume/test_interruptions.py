@@ -10,13 +10,23 @@ import random
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from typing import Any
+from unittest import mock
 
 import pytest
 
-from core.errors import NotFound, Unavailable, UnknownOutcome
+from core.errors import (
+    Conflict,
+    NotFound,
+    PreconditionFailed,
+    RingstackError,
+    Unavailable,
+    UnknownOutcome,
+)
 from sim.block.crash import SMALL_TUNING
 from sim.block.crash_store import Change, CrashObjects, StoreState
 from tests.support.virtual_time import World, run
+from volume import group_snapshot, removal
 from volume.context import create_context
 from volume.contract import BLOCK_BYTES, Fenced
 from volume.keys import StoreKeys
@@ -182,3 +192,90 @@ def test_writer_cannot_revive_a_deleted_volume(store: Store) -> None:
         await delete(volumes)
 
     interrupt_each_step(store, write_and_delete, delete, OPERATIONS["delete"][1])
+
+
+@pytest.mark.parametrize(
+    ("name", "method", "error"),
+    [
+        ("drop", "swap", PreconditionFailed),
+        ("group", "swap", PreconditionFailed),
+        ("delete", "swap", PreconditionFailed),
+        ("delete", "drop", Conflict),
+    ],
+)
+def test_operation_gives_up_under_endless_contention_and_can_be_repeated(
+    store: Store, name: str, method: str, error: type[RingstackError]
+) -> None:
+    operation, expected = OPERATIONS[name]
+
+    async def work(world: World) -> None:
+        objects, volumes = store.open(world)
+        with (
+            mock.patch.object(objects, method, side_effect=error("Injected")),
+            pytest.raises(UnknownOutcome),
+        ):
+            await operation(volumes)
+        await operation(volumes)
+        assert await contents_of(volumes) == expected
+
+    run(work)
+
+
+def test_group_snapshot_gives_up_while_a_member_is_written(store: Store) -> None:
+    operation, expected = OPERATIONS["group"]
+
+    async def work(world: World) -> None:
+        _, volumes = store.open(world)
+        disk, observe = await volumes.attach("v", "writer"), group_snapshot._observe
+
+        async def write_and_observe(*arguments: Any) -> object:
+            await disk.write(0, NEW, durable=True)
+            return await observe(*arguments)
+
+        with (
+            mock.patch.object(group_snapshot, "_observe", write_and_observe),
+            pytest.raises(UnknownOutcome, match="concurrent writes"),
+        ):
+            await operation(volumes)
+        await disk.close()
+        assert await contents_of(volumes) == BEFORE
+        for _ in range(2):
+            await operation(volumes)
+            assert await contents_of(volumes) == expected
+
+    run(work)
+
+
+def test_pin_is_restored_if_its_slow_clone_appears_during_the_removal(store: Store) -> None:
+    async def work(world: World) -> None:
+        _, volumes = store.open(world)
+        context = volumes._context
+        await asyncio.sleep(removal.UNFINISHED_S + 100)
+        before = (await context.states.load("v")).state
+        with mock.patch.object(removal, "_is_clone", side_effect=[False, True]):
+            assert [pin.id for pin in await removal.clones_of(context, before)] == ["clone"]
+        assert (await context.states.load("v")).state.pins == before.pins
+
+    run(work)
+
+
+@pytest.mark.parametrize("durable", [False, True])
+def test_partial_write_keeps_a_write_that_overtakes_its_read(store: Store, durable: bool) -> None:
+    async def work(world: World) -> None:
+        _, volumes = store.open(world)
+        disk = await volumes.attach("v", "writer")
+        read = disk._writer.read
+
+        async def overtaken_read(block: int, count: int) -> bytes:
+            del disk._writer.read
+            stale = bytes(await read(block, count))
+            await disk.write(0, OLD[:BLOCK_BYTES], durable=durable)
+            await asyncio.sleep(5 * durable)  # The block leaves the write buffer.
+            return stale
+
+        disk._writer.read = overtaken_read
+        await disk.write(1, b"x")
+        assert bytes(await disk.read(0, 3)) == b"oxo"
+        await disk.close()
+
+    run(work)
