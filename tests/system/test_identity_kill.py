@@ -159,8 +159,8 @@ def test_revocation_survives_a_kill(cloud: RunningCloud, cost: CostLimit) -> Non
         with cost.within(LOGIN_RECOVERY_S + REVOCATION_DELAY_S):
             status = store_status(url, headers)
             # The proxy learns of apid's last acknowledged revocation within a second. A new
-            # proxy listens only after it has synced.
-            while status == 0 or (victim == "apid" and status != 401):
+            # proxy returns 503 until it has synced, and never accepts the token.
+            while status in {0, 503} or (victim == "apid" and status != 401):
                 assert load_clock.now_s() < deadline, victim
                 status = store_status(url, headers)
         assert status == 401, victim
