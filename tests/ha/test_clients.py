@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import shutil
+import socket
+import ssl
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -15,7 +17,6 @@ import pytest
 import requests
 from botocore.config import Config
 from botocore.exceptions import BotoCoreError, ClientError
-from cryptography import x509
 from keystoneauth1 import exceptions, session
 from keystoneauth1.identity import v3
 
@@ -207,6 +208,16 @@ def test_the_virtual_ip_follows_a_healthy_node(tmp_path: Path, postgres: Postgre
         fail_over("a power failure", Machine.power_off)
 
 
+def is_certified_for_virtual_ip(address: tuple[str, int], ca_file: str) -> bool:
+    context = ssl.create_default_context(cafile=ca_file)
+    try:
+        with socket.create_connection(address, timeout=30) as connection:
+            context.wrap_socket(connection, server_hostname=VIRTUAL_IP).close()
+    except OSError:
+        return False
+    return True
+
+
 def test_the_documented_steps_survive_the_node_with_the_database(tmp_path: Path) -> None:
     """The steps of docs/operations/virtual-ip.md, after a real `ha enable` with TLS."""
     install_keepalived()
@@ -230,14 +241,12 @@ def test_the_documented_steps_survive_the_node_with_the_database(tmp_path: Path)
         urls = {"public_url": 5000, "public_object_url": 8080}
         for key, port in urls.items():
             first.command("config", "set", key, f"https://{VIRTUAL_IP}:{port}")
-
-        def has_new_certificates() -> bool:
-            bundle = json.loads(first.cloud.command("env", "--format", "json"))["OS_CACERT"]
-            certificates = x509.load_pem_x509_certificates(Path(bundle).read_bytes())
-            subjects = [certificate.subject.rfc4514_string() for certificate in certificates]
-            return subjects == [f"CN={VIRTUAL_IP}"] * 3
-
-        until(has_new_certificates, "the shared settings")
+        ca_file = json.loads(first.cloud.command("env", "--format", "json"))["OS_CACERT"]
+        addresses = [(machine.address, port) for machine in lab.nodes for port in urls.values()]
+        until(
+            lambda: all(is_certified_for_virtual_ip(address, ca_file) for address in addresses),
+            "the new certificates",
+        )
         clients = Clients(json.loads(first.cloud.command("env", "--format", "json")))
         until(clients.write_object, "the first object")
         until(clients.follow_catalog, "the APIs")
