@@ -12,6 +12,9 @@ from collections.abc import KeysView
 from contextvars import ContextVar
 
 SERVICE_PROJECT_ID = "ringstack-service"  # The project of the cloud's own services and daemons.
+# Renewals have their own queue, so that a lease does not expire behind other background work.
+LEASE_RENEWAL = "lease renewal"
+CLOUD_REQUESTERS = frozenset({"", SERVICE_PROJECT_ID, LEASE_RENEWAL})
 # The requester on whose behalf the task runs.
 REQUESTER: ContextVar[str] = ContextVar("asker", default="")
 # The number of fair locks that the task holds or waits for.
@@ -20,7 +23,7 @@ LOCKS_HELD: ContextVar[int] = ContextVar("locks_held", default=0)
 
 def is_tenant(requester: str | None = None) -> bool:
     """Return True unless a requester, by default this task's, is the cloud itself."""
-    return (REQUESTER.get() if requester is None else requester) not in {"", SERVICE_PROJECT_ID}
+    return (REQUESTER.get() if requester is None else requester) not in CLOUD_REQUESTERS
 
 
 class FairLock:

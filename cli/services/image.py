@@ -9,6 +9,7 @@ the contents and never from the file name.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import http.client
 import json
@@ -358,9 +359,11 @@ class ImageClient:
                 connection.putheader(name, value)
             connection.endheaders()
             try:
-                while chunk := file.read(CHUNK_BYTES):
-                    connection.send(chunk)
-                    advance(len(chunk))
+                # A server that rejects the upload sends its reason before it disconnects.
+                with contextlib.suppress(ConnectionError):
+                    while chunk := file.read(CHUNK_BYTES):
+                        connection.send(chunk)
+                        advance(len(chunk))
                 response = connection.getresponse()
                 raw = response.read()
             except (OSError, http.client.HTTPException) as error:

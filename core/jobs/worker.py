@@ -23,7 +23,7 @@ import sqlalchemy as sa
 
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
-from core.fair_lock import REQUESTER
+from core.fair_lock import LEASE_RENEWAL, REQUESTER
 from core.fair_scheduler import run_fairly
 from core.jobs.attempt import Attempt, AttemptLost, current
 from core.jobs.queue import LEASE_US, SECOND_US, Job, JobQueue, JobRow, P, owner_name
@@ -220,6 +220,7 @@ class Worker(Generic[S, P]):
             return await self._queue.has_ready(db, now_us, self._running, self._handlers)
 
     async def _renew_forever(self) -> None:
+        REQUESTER.set(LEASE_RENEWAL)
         while True:
             await asyncio.sleep(RENEW_EVERY_S)
             if not self._leased:

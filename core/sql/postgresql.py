@@ -34,8 +34,10 @@ from core.sql.sqlite_statements import JSON_OPTIONS
 
 log = logging.getLogger("ringstack.database")
 
-POOL_SIZE = 5
 READERS_MAX = 14
+# The pool retains a connection for each reader and the writer. A smaller pool would make a busy
+# server start a new process, with a TLS handshake, for many transactions.
+POOL_SIZE = READERS_MAX + 1
 BATCH_ROWS = 200  # Rows decoded before other tasks may run.
 CLOCK_MAX_AGE_S = 5.0
 

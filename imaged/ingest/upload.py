@@ -129,7 +129,8 @@ class Uploader:
                 if await images.get(db, image_id) is None:
                     raise deleted_during_upload(image_id) from None
             raise conflict(
-                f"Image {image_id} is now receiving its data from another request."
+                f"The upload to image {image_id} was cancelled, because the database was "
+                "unavailable or another upload has replaced it. Upload the data again."
             ) from None
 
     async def _commit(

@@ -34,7 +34,7 @@ ETCD_DATA = f"{STATE}/etcd"
 POSTGRESQL_DATA = f"{STATE}/postgresql"
 
 LEADER_TTL_S = 20  # The minimum that Patroni 4 accepts.
-CONNECTIONS_MAX = 500  # An idle node uses about five.
+CONNECTIONS_MAX = 500  # A node uses about five, and up to 20 once it has been busy.
 RETAINED_WAL = "1GB"  # A standby that misses more than this must be copied again.
 
 

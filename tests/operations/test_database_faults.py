@@ -240,3 +240,20 @@ def test_new_process_allows_for_an_outage_that_it_did_not_see(harness: Harness) 
         assert age_us(pending, now_us) < HEARTBEAT_TIMEOUT_US < age_us(dead, now_us)
 
     harness.run(scenario)
+
+
+def test_repeated_bursts_of_reads_open_no_new_connections(harness: Harness) -> None:
+    async def burst() -> set[object]:
+        barrier = asyncio.Barrier(postgresql.READERS_MAX)
+
+        async def backend_pid() -> object:
+            async with harness.direct.read() as db:
+                await barrier.wait()
+                return (await db.execute(sa.text("SELECT pg_backend_pid()"))).scalar()
+
+        return set(await asyncio.gather(*(backend_pid() for _ in range(barrier.parties))))
+
+    async def scenario() -> None:
+        assert await burst() == await burst()
+
+    harness.run(scenario)

@@ -419,3 +419,35 @@ def test_node_with_a_long_name_takes_over_only_its_own_jobs(tmp_path: Path) -> N
             assert cloud.begun == attempts
 
     on_cloud(tmp_path, work)
+
+
+def test_lease_renewal_overtakes_queued_background_writes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("core.jobs.worker.RENEW_EVERY_S", 0)
+    order = []
+
+    async def renew(*_: object) -> set[str]:
+        order.append("renewal")
+        return {"job"}
+
+    async def work(cloud: Cloud) -> None:
+        async def write() -> None:
+            async with cloud.database.write():
+                order.append("other")
+
+        worker = cloud.worker("a")
+        [job] = await worker._claim()
+        writes = [asyncio.create_task(write()) for _ in range(20)]
+        renewing = asyncio.create_task(worker._renew_forever())
+        async with worker.hold(job, asyncio.get_running_loop().time()):
+            async with cloud.database.write():
+                for _ in range(10):  # The other tasks join the queue for the lock.
+                    await asyncio.sleep(0)
+            await asyncio.gather(*writes)
+        renewing.cancel()
+        await asyncio.gather(renewing, return_exceptions=True)
+        assert "renewal" in order[:2]
+
+    monkeypatch.setattr(QUEUE, "renew", renew)
+    on_cloud(tmp_path, work)
