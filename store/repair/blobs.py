@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import logging
 from collections import defaultdict
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -87,7 +87,7 @@ class BlobRepair:
 
     async def _to_fill(
         self, fills: Sequence[Fill], deferred: list[_MissingPiece]
-    ) -> AsyncIterator[_MissingPiece]:
+    ) -> AsyncGenerator[_MissingPiece, None]:
         """Yield pieces to restore, deferring those that another agent rebuilds."""
         for number, fill in enumerate(fills):
             if len(fills) >= BATCHING_TASKS_MIN and number % BATCH_TASKS == 0:
@@ -113,7 +113,7 @@ class BlobRepair:
 
     async def _still_missing(
         self, deferred: Sequence[_MissingPiece]
-    ) -> AsyncIterator[_MissingPiece]:
+    ) -> AsyncGenerator[_MissingPiece, None]:
         for piece in deferred:
             target = self._targets[piece.fill.device]
             try:
@@ -124,7 +124,7 @@ class BlobRepair:
             if not is_present:
                 yield piece
 
-    async def _restore_all(self, pieces: AsyncIterator[_MissingPiece]) -> None:
+    async def _restore_all(self, pieces: AsyncGenerator[_MissingPiece, None]) -> None:
         """Restore the given pieces with bounded concurrency."""
         tasks: set[asyncio.Task[None]] = set()
         try:
@@ -137,6 +137,7 @@ class BlobRepair:
         finally:
             for task in tasks:
                 task.cancel()
+            await pieces.aclose()
 
     async def _find_missing(self, fill: Fill) -> list[_MissingPiece]:
         """Return a device's missing pieces in a partition, fewest holders first.
