@@ -20,8 +20,8 @@ TOOLS_DIR = Path(tempfile.gettempdir()) / "ringstack-moto"
 # Features that docs/reference/conformance-s3.md lists as not implemented.
 NOT_IMPLEMENTED = "select or logging or lambda"
 TEST_COUNT_MIN = 60
-# Known failures: a cloud has one configurable region, listings omit checksums, and the last test
-# contacts Amazon.
+# Known failures: a cloud has one configurable region, listings omit checksums, a part always has
+# its checksum's type (docs/reference/conformance-s3.md), and the last test contacts Amazon.
 KNOWN_FAILURES = {
     "test_create_bucket_with_wrong_location_constraint[us-east-1]",
     "test_create_bucket_in_regions_from_us_east_1[us-east-2]",
@@ -29,6 +29,7 @@ KNOWN_FAILURES = {
     "test_bucket_create_force_us_east_1",
     "test_bucket_create_empty_location_constraint_non_standard_region_should_return_error",
     "test_list_objects_v2_checksum_algo",
+    "test_get_and_head_object_by_part_number_with_checksum[FULL_OBJECT]",
     "test_options_request_on_service_root",
 }
 
