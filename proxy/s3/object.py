@@ -210,7 +210,7 @@ def add_checksum_headers(
         return
     if value:
         headers.append((algorithm.header, value))
-    # Amazon omits the type together with the value. Clients written for Ceph expect it always.
+    # Amazon omits the type together with the value. The conformance page lists this difference.
     headers.append(("x-amz-checksum-type", kind))
 
 

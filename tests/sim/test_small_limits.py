@@ -1,6 +1,6 @@
 """The simulation with tiny pages and caches, so that a small cluster behaves like a large one.
 
-With the real limits, repair, rebalancing and the sweeps never ask for a second page.
+With the real limits, repair, rebalancing and the sweeps never request a second page.
 """
 
 from __future__ import annotations

@@ -21,10 +21,10 @@ from tests.model.memory_store import MemoryStore
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 from tests.unit.proxy_s3.signer import Signer
 
-OWN = "AUTH_own"
+OWNER_ACCOUNT = "AUTH_own"
 HOST = "store.example"
 # Twelve-digit account numbers.
-NUMBERS = {OWN: "210987654321", "AUTH_partner": "123456789012"}
+NUMBERS = {OWNER_ACCOUNT: "210987654321", "AUTH_partner": "123456789012"}
 
 
 def make_identity(name: str, project: str, domain: str = "default") -> Identity:
@@ -72,7 +72,7 @@ class Store(NamedTuple):
                 signer = Signer(HOST, access_key=f"KEY{caller}", secret="secret")
                 headers = signer.sign(method, path, parse_qsl(query, True), headers).headers
         else:
-            path = "/".join(filter(None, ("/v1", OWN, "b", name)))
+            path = "/".join(filter(None, ("/v1", OWNER_ACCOUNT, "b", name)))
             if CALLERS[caller] is not None:
                 headers["x-auth-token"] = caller
         raw = {key.encode(): value.encode() for key, value in headers.items()}
@@ -90,10 +90,12 @@ def create_store(
     store = MemoryStore(env.wall_us, (Policy(0, "default", "replicated", replicas=3),))
 
     async def fill() -> None:
-        await store.create_container(OWN, "b", policy=None, change=attributes)
-        await BucketDirectory(env, store).claim("b", OWN)
+        await store.create_container(OWNER_ACCOUNT, "b", policy=None, change=attributes)
+        await BucketDirectory(env, store).claim("b", OWNER_ACCOUNT)
         await store.put_bytes(
-            ObjectName(OWN, "b", "k"), b"x", Draft("a/b", object_attributes or {}, etag="e" * 32)
+            ObjectName(OWNER_ACCOUNT, "b", "k"),
+            b"x",
+            Draft("a/b", object_attributes or {}, etag="e" * 32),
         )
 
     asyncio.run(fill())

@@ -23,7 +23,7 @@ from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
-from tests.unit.proxy.callers import CALLERS, HOST, OWN, make_identity
+from tests.unit.proxy.callers import CALLERS, HOST, OWNER_ACCOUNT, make_identity
 from tests.unit.proxy_s3.signer import Signer
 
 BUCKET = "bkt"
@@ -97,7 +97,7 @@ class Harness:
 
     def swift(self, method, target, headers=None, body=b"", who="owner") -> Reply:
         """Send a Swift request; `target` is `container/object?query`."""
-        path, _, query = f"/v1/{OWN}/{target}".partition("?")
+        path, _, query = f"/v1/{OWNER_ACCOUNT}/{target}".partition("?")
         headers = {**({"x-auth-token": who} if who else {}), **(headers or {})}
         return self.run(self._send(self._swift, Request(method, path, query, {}), headers, body))
 
@@ -124,7 +124,7 @@ class Harness:
 
     def configure(self, change: dict[str, str | None], bucket: str = BUCKET) -> None:
         """Set stored attributes of a bucket."""
-        self.run(self.memory.update_container(OWN, bucket, change))
+        self.run(self.memory.update_container(OWNER_ACCOUNT, bucket, change))
         self.rebuild_apis()
 
     def set_policy(self, *statements: dict, bucket: str = BUCKET) -> Reply:
@@ -142,7 +142,7 @@ class Harness:
 
 def object_name(key: str, bucket: str = BUCKET) -> ObjectName:
     """Return the store's name for a key of the owner."""
-    return ObjectName(OWN, bucket, key)
+    return ObjectName(OWNER_ACCOUNT, bucket, key)
 
 
 def policy_document(*statements: dict) -> str:
@@ -183,7 +183,7 @@ def form(fields: dict[str, str], filename: str) -> bytes:
 def temp_url_query(method: str, name: str, *, is_prefix: bool = False) -> str:
     """Return the query of a temporary URL, signed with `TEMP_URL_KEY`."""
     expires = int(time.time()) + 600
-    path = f"{'prefix:' if is_prefix else ''}/v1/{OWN}/{BUCKET}/{name}"
+    path = f"{'prefix:' if is_prefix else ''}/v1/{OWNER_ACCOUNT}/{BUCKET}/{name}"
     signature = hmac.digest(
         TEMP_URL_KEY.encode(), f"{method}\n{expires}\n{path}".encode(), "sha256"
     )

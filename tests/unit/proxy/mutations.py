@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from tests.unit.proxy.callers import OWN
+from tests.unit.proxy.callers import OWNER_ACCOUNT
 from tests.unit.proxy.harness import (
     BOUNDARY_TYPE,
     TEMP_URL_KEY,
@@ -105,7 +105,7 @@ def _put_policy(state: Fixture) -> int:
 def _swift_form(**extra: str):
     def body() -> bytes:
         fields = {"max_file_size": "99", "max_file_count": "1", "expires": "9999999999"}
-        text = "\n".join([f"/v1/{OWN}/bkt/", "", *fields.values()])
+        text = "\n".join([f"/v1/{OWNER_ACCOUNT}/bkt/", "", *fields.values()])
         signature = hmac.digest(TEMP_URL_KEY.encode(), text.encode(), "sha256").hex()
         return form({**fields, **extra, "signature": signature}, "k")
 
@@ -138,7 +138,7 @@ SOURCE = {"x-amz-copy-source": "src/a"}
 BYPASS = {"x-amz-bypass-governance-retention": "true"}
 REPLACE = {"x-amz-copy-source": "bkt/k", "x-amz-metadata-directive": "REPLACE"}
 RETENTION = "<Mode>GOVERNANCE</Mode><RetainUntilDate>2090-01-01T00:00:00Z</RetainUntilDate>"
-CONTROL = {"x-amz-account-id": OWN}
+CONTROL = {"x-amz-account-id": OWNER_ACCOUNT}
 TAGS_PATH = "v20180820/tags/arn:aws:s3:::bkt"
 MANIFEST = json.dumps([{"path": "/src/a"}]).encode()
 KMS = "<SSE-KMS><KMSKeyArn>alias/aws/s3</KMSKeyArn></SSE-KMS>"

@@ -15,7 +15,7 @@ from store.record import Draft, ObjectName
 from tests.unit.proxy.callers import (
     CALLERS,
     NUMBERS,
-    OWN,
+    OWNER_ACCOUNT,
     create_store,
     policy,
 )
@@ -62,7 +62,7 @@ TABLE = {
         ALL, "", "get list", "get list",
     ),
     "a policy on the owner's digits": (
-        policy(Condition={"StringEquals": {"s3:ResourceAccount": NUMBERS[OWN]}}),
+        policy(Condition={"StringEquals": {"s3:ResourceAccount": NUMBERS[OWNER_ACCOUNT]}}),
         ALL, ALL, ALL, ALL,
     ),
     "a policy on the address": (
@@ -82,7 +82,7 @@ def test_dynamic_large_object_requires_list_permission(dialect: str) -> None:
         harness = create_store({"swift:read": acl})
         dlo_attributes = {"swift:dlo": "b/k"}
         draft = Draft("a/b", dlo_attributes, etag="e" * 32)
-        asyncio.run(harness.store.put_bytes(ObjectName(OWN, "b", "all"), b"", draft))
+        asyncio.run(harness.store.put_bytes(ObjectName(OWNER_ACCOUNT, "b", "all"), b"", draft))
         assert (harness.status(dialect, "anonymous", "GET", "all") == 200) == permitted
 
 
@@ -97,10 +97,12 @@ def test_replaced_segment_requires_permission_to_read_versions(dialect: str) -> 
         put = harness.store.put_bytes
         body = encode_manifest([Segment("/b/k", 1, "e" * 32)])
         manifest_draft = Draft("a/b", {"swift:slo": "1"}, etag=f"{'e' * 32}-{'f' * 32}", size=1)
-        asyncio.run(harness.store.update_container(OWN, "b", {"versioning": "enabled"}))
-        asyncio.run(put(ObjectName(OWN, "b", "all"), body, manifest_draft))
+        asyncio.run(harness.store.update_container(OWNER_ACCOUNT, "b", {"versioning": "enabled"}))
+        asyncio.run(put(ObjectName(OWNER_ACCOUNT, "b", "all"), body, manifest_draft))
         assert harness.status(dialect, "other", "GET", "all") == 200
-        asyncio.run(put(ObjectName(OWN, "b", "k"), b"new", Draft("a/b", {}, etag="d" * 32)))
+        asyncio.run(
+            put(ObjectName(OWNER_ACCOUNT, "b", "k"), b"new", Draft("a/b", {}, etag="d" * 32))
+        )
         assert (harness.status(dialect, "other", "GET", "all") == 200) == permitted
         assert harness.status(dialect, "owner", "GET", "all") == 200
 

@@ -13,7 +13,7 @@ import json
 import pytest
 
 from store.record import Draft
-from tests.unit.proxy.callers import OWN
+from tests.unit.proxy.callers import OWNER_ACCOUNT
 from tests.unit.proxy.harness import Harness, allow, deny, object_name, tagging
 
 KEY = "dir/index.html"
@@ -265,7 +265,7 @@ def test_deleting_large_object_with_segments_needs_read_access(cloud):
     reply = cloud.swift("DELETE", "bkt/slo?multipart-manifest=delete", who="other")
     assert b"403" in reply.body
     assert b"secret-name" not in reply.body
-    assert cloud.run(cloud.memory.count_container(OWN, "bkt")).object_count == 1
+    assert cloud.run(cloud.memory.count_container(OWNER_ACCOUNT, "bkt")).object_count == 1
 
 
 @pytest.mark.parametrize("api", ["s3", "swift"])

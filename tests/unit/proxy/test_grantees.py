@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from proxy.access.principal import canonical_id
-from tests.unit.proxy.callers import OWN
+from tests.unit.proxy.callers import OWNER_ACCOUNT
 from tests.unit.proxy.harness import BOUNDARY_TYPE, allow, deny, form
 
 PARTNER, THIRD = canonical_id("AUTH_partner"), canonical_id("AUTH_third")
@@ -28,7 +28,7 @@ def test_only_the_initiator_and_the_bucket_owner_manage_an_upload(cloud, how):
     assert cloud.s3("PUT", "bkt/k", body=b"x", who="third").status == 200
     for method in ("GET", "DELETE"):  # Owning the object at the key gives no right to the upload.
         assert cloud.s3(method, upload, who="third").status == 403
-    owner = canonical_id(OWN) if "enforced" in how else PARTNER
+    owner = canonical_id(OWNER_ACCOUNT) if "enforced" in how else PARTNER
     listings = [cloud.s3("GET", upload, who="other"), cloud.s3("GET", upload)]
     for listing in (*listings, cloud.s3("GET", "bkt?uploads")):
         assert listing.elements("Initiator") == [

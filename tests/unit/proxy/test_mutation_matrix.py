@@ -18,7 +18,7 @@ from proxy.swift import app as swift_app
 from store import object_lock
 from store.contract import Store
 from store.record import ListQuery
-from tests.unit.proxy.callers import OWN
+from tests.unit.proxy.callers import OWNER_ACCOUNT
 from tests.unit.proxy.harness import Harness, deny, object_name
 from tests.unit.proxy.mutation_setup import ORIGINAL, prepare
 from tests.unit.proxy.mutations import MUTATIONS
@@ -67,7 +67,9 @@ def test_an_archive_receives_the_replaced_object(cloud, name, mode):
     mutation = MUTATIONS[name]
     state = prepare(cloud, after={"swift:archive": f"{mode}/src"})
     status = mutation.send(state)
-    archived = cloud.run(cloud.memory.list_objects(OWN, "src", ListQuery(prefix="001k/"))).rows
+    archived = cloud.run(
+        cloud.memory.list_objects(OWNER_ACCOUNT, "src", ListQuery(prefix="001k/"))
+    ).rows
     bodies = [cloud.swift("GET", f"src/{row.name}").body for row in archived]
     bodies.append(cloud.swift("GET", "bkt/k?multipart-manifest=get").body)
     pops_stack = mode == "stack" and mutation.actions == "DeleteObject"
@@ -122,7 +124,7 @@ def test_a_deny_rejects_the_operation_and_changes_nothing(cloud, name, action):
 
     def contents():
         objects = {k: v for k, v in cloud.memory._objects.items() if k.container == "bkt"}
-        return copy.deepcopy((objects, cloud.memory._containers[OWN, "bkt"]))
+        return copy.deepcopy((objects, cloud.memory._containers[OWNER_ACCOUNT, "bkt"]))
 
     before = contents()
     assert MUTATIONS[name].send(state) in REJECTED
@@ -147,12 +149,14 @@ def test_a_full_quota_rejects_growth_and_nothing_else(cloud, name, quota):
     # Object lock would reject manifests and links before the quota could.
     state = prepare(cloud, VERSIONED if mutation.grows else LOCKING)
     if quota == "account":
-        cloud.run(cloud.memory.update_account(OWN, {"swift:quota-bytes": "1"}))
+        cloud.run(cloud.memory.update_account(OWNER_ACCOUNT, {"swift:quota-bytes": "1"}))
     cloud.configure({} if quota == "account" else {f"meta:quota-{quota}": "1"})
     status = mutation.send(state)
     if mutation.grows:
         assert status in {403, 413}
-        assert len(cloud.run(cloud.memory.list_versions(OWN, "bkt", ListQuery())).rows) == 1
+        assert (
+            len(cloud.run(cloud.memory.list_versions(OWNER_ACCOUNT, "bkt", ListQuery())).rows) == 1
+        )
     else:
         assert_normal_status(name, status)
 
@@ -164,7 +168,12 @@ def test_a_deletion_respects_the_policy_of_the_archive_that_it_pops(cloud, name)
     assert cloud.set_policy(deny("s3:DeleteObject"), bucket="src").status == 204
     assert MUTATIONS[name].send(state) in REJECTED
     assert (
-        len(cloud.run(cloud.memory.list_objects(OWN, "src", ListQuery(prefix="001k/"))).rows) == 1
+        len(
+            cloud.run(
+                cloud.memory.list_objects(OWNER_ACCOUNT, "src", ListQuery(prefix="001k/"))
+            ).rows
+        )
+        == 1
     )
 
 

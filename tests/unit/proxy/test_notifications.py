@@ -33,13 +33,13 @@ from store.versions import ATTRIBUTE as VERSIONING
 from store.versions import ENABLED
 from tests.support.internal_queues import REGION, InternalQueues
 from tests.support.queue_engine import create_queue
-from tests.unit.proxy.callers import NUMBERS, OWN
+from tests.unit.proxy.callers import NUMBERS, OWNER_ACCOUNT
 from tests.unit.proxy.harness import Harness, Reply, allow, object_name, policy_document
 from tests.unit.proxy.mutation_setup import prepare
 from tests.unit.proxy.mutations import MUTATIONS, S3_OBJECTS, SWIFT
 
-QUEUE = f"arn:aws:sqs:{REGION}:{NUMBERS[OWN]}:events"
-TOPIC = f"arn:aws:sns:{REGION}:{NUMBERS[OWN]}:events"
+QUEUE = f"arn:aws:sqs:{REGION}:{NUMBERS[OWNER_ACCOUNT]}:events"
+TOPIC = f"arn:aws:sns:{REGION}:{NUMBERS[OWNER_ACCOUNT]}:events"
 FOREIGN = f"arn:aws:sqs:{REGION}:{NUMBERS['AUTH_partner']}:events"
 CREATED, REMOVED = "s3:ObjectCreated:*", "s3:ObjectRemoved:*"
 UPDATES = {
@@ -303,7 +303,7 @@ def test_rule_applies_to_an_upload_in_progress(cloud):
     async def body():
         yield b"a"
         stored = rules.encode_rules([rules.Rule("r", QUEUE, (CREATED,), project_id="own")])
-        await cloud.memory.update_container(OWN, "bkt", {rules.ATTRIBUTE: stored})
+        await cloud.memory.update_container(OWNER_ACCOUNT, "bkt", {rules.ATTRIBUTE: stored})
 
     cloud.run(cloud.store.put_object(object_name("k"), body(), lambda _: Draft("", {})))
     assert len(cloud.events()) == 1
@@ -343,7 +343,7 @@ def test_filters_select_the_rule(cloud):
         (rule(arn=f"{TOPIC}.fifo"), 400, "FIFO SNS topics"),
         (rule(arn=f"{QUEUE}-missing"), 400, "Unable to validate"),
         (rule(arn=TOPIC), 400, "Unable to validate"),
-        (rule(arn=QUEUE.replace(NUMBERS[OWN], "0" * 12)), 400, "Unable to validate"),
+        (rule(arn=QUEUE.replace(NUMBERS[OWNER_ACCOUNT], "0" * 12)), 400, "Unable to validate"),
         ("".join(rule(CREATED, prefix=f"{number}/") for number in range(101)), 400, "at most 100"),
         ("<QueueConfiguration/>", 400, "MalformedXML"),
         (rule("s3:ObjectRestore:*"), 501, "s3:ObjectRestore:*"),
@@ -366,7 +366,10 @@ def test_configuration_needs_the_shared_format(cloud):
 
 
 def grant(arn: str, bucket="bkt", effect="Allow") -> dict[str, str]:
-    source = {"aws:SourceArn": f"arn:aws:s3:::{bucket}", "aws:SourceAccount": NUMBERS[OWN]}
+    source = {
+        "aws:SourceArn": f"arn:aws:s3:::{bucket}",
+        "aws:SourceAccount": NUMBERS[OWNER_ACCOUNT],
+    }
     statement = allow("sqs:SendMessage", StringEquals=source) | {"Effect": effect}
     principal = {"Principal": {"Service": "s3.amazonaws.com"}, "Resource": arn}
     return {"Policy": policy_document(statement | principal)}
@@ -413,7 +416,7 @@ def test_full_destination_receives_events_as_it_gets_room(cloud):
     (status,) = cloud.run(cloud.memory.changes.backlogs.statuses())
     assert (status.count, "Quota exceeded" in status.error) == (3, True)
     (finding,) = backlog_findings([status], status.oldest_us)
-    assert finding.text.startswith(f"3 of bucket 'bkt' ({OWN}) have not reached {QUEUE}")
+    assert finding.text.startswith(f"3 of bucket 'bkt' ({OWNER_ACCOUNT}) have not reached {QUEUE}")
     waiting, delay = backlog_samples([status], [], status.oldest_us + 7_000_000)
     assert (waiting.value, delay.value) == (3, 7)
     cloud.run(cloud.project.run(lambda t: t.put(t.state.quotas, "messages", 2)))

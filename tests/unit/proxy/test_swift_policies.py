@@ -12,7 +12,7 @@ from core.http.server import Request
 from proxy.caller import Identity
 from proxy.large_objects import DLO
 from store.record import Draft, ObjectName
-from tests.unit.proxy.callers import CALLERS, HOST, OWN, Store, create_store, policy
+from tests.unit.proxy.callers import CALLERS, HOST, OWNER_ACCOUNT, Store, create_store, policy
 
 
 def send(store: Store, who: str, method: str, path: str, query: str = "", **headers: str) -> int:
@@ -25,7 +25,7 @@ def send(store: Store, who: str, method: str, path: str, query: str = "", **head
         **http_headers,
     }
     raw = {name.encode(): value.encode() for name, value in http_headers.items()}
-    request = Request(method, f"/v1/{OWN}{path}", query, raw)
+    request = Request(method, f"/v1/{OWNER_ACCOUNT}{path}", query, raw)
     request.peer = "10.1.2.3"
     request.body.complete = True
     return asyncio.run(store.fronts["swift"].handle(request)).status
@@ -69,7 +69,7 @@ def test_copy_keeps_tags_only_if_the_caller_may_read_them() -> None:
         store = create_store(policy(action=action))
         attributes = {"s3:tags": "a=b"}
         tagged = store.store.put_bytes(
-            ObjectName(OWN, "b", "k"), b"x", Draft("a/b", attributes, etag="e" * 32)
+            ObjectName(OWNER_ACCOUNT, "b", "k"), b"x", Draft("a/b", attributes, etag="e" * 32)
         )
         asyncio.run(tagged)
         asyncio.run(store.store.create_container("AUTH_partner", "mine", policy=None, change={}))
@@ -107,7 +107,9 @@ def test_user_with_same_name_in_another_domain_is_not_matched(
     text = partner_policy["s3:policy"].replace("arn:aws:s3:::b/*", "arn:aws:s3:::b/${aws:username}")
     store = create_store({"s3:policy": text})
     asyncio.run(
-        store.store.put_bytes(ObjectName(OWN, "b", "sam"), b"x", Draft("a/b", {}, etag="e" * 32))
+        store.store.put_bytes(
+            ObjectName(OWNER_ACCOUNT, "b", "sam"), b"x", Draft("a/b", {}, etag="e" * 32)
+        )
     )
     for dialect in ("s3", "swift"):
         assert store.status(dialect, "other", "GET", "sam") == 200
@@ -120,7 +122,7 @@ def test_dynamic_large_object_requires_list_permission(dialect: str) -> None:
     for action, status in (("s3:GetObject", 403), (["s3:GetObject", "s3:ListBucket"], 200)):
         store = create_store(policy(action=action))
         manifest = Draft("a/b", {DLO: "b/k"}, etag="e" * 32)
-        asyncio.run(store.store.put_bytes(ObjectName(OWN, "b", "all"), b"", manifest))
+        asyncio.run(store.store.put_bytes(ObjectName(OWNER_ACCOUNT, "b", "all"), b"", manifest))
         assert store.status(dialect, "other", "GET", "all") == status
 
 
@@ -147,7 +149,7 @@ def test_web_listing_is_authorized_for_the_folder_prefix() -> None:
     rules = public_policy(*LIST_ONLY_OPEN_PREFIX)
     store = create_store({**rules, "meta:web-listings": "true"})
     for folder, status in (("open", 200), ("secret", 401)):
-        target = ObjectName(OWN, "b", f"{folder}/x")
+        target = ObjectName(OWNER_ACCOUNT, "b", f"{folder}/x")
         asyncio.run(store.store.put_bytes(target, b"x", Draft("a/b", {}, etag="e" * 32)))
         for query in ("", "prefix=open/", "path=open"):
             assert send(store, "", "GET", f"/b/{folder}/", query) == status, query
@@ -158,7 +160,7 @@ def test_prefix_condition_ignores_the_query_of_object_requests(dialect: str) -> 
     """An object request cannot choose the listing prefix, so its query grants nothing."""
     store = create_store(public_policy(*LIST_ONLY_OPEN_PREFIX))
     manifest = Draft("a/b", {DLO: "b/secret/"}, etag="e" * 32)
-    asyncio.run(store.store.put_bytes(ObjectName(OWN, "b", "all"), b"", manifest))
+    asyncio.run(store.store.put_bytes(ObjectName(OWNER_ACCOUNT, "b", "all"), b"", manifest))
     assert store.status(dialect, "other", "GET", "all", "prefix=open/") == 403
     store = create_store(public_policy(LIST_ONLY_OPEN_PREFIX[1]))
     for name in ("k", "none"):
@@ -168,7 +170,7 @@ def test_prefix_condition_ignores_the_query_of_object_requests(dialect: str) -> 
 def test_versioning_permission_does_not_allow_choosing_an_archive() -> None:
     """Objects move to and from the archive, so other tenants must not choose it."""
     store = create_store(policy(action=["s3:PutBucketVersioning", "s3:PutObject"]))
-    asyncio.run(store.store.create_container(OWN, "private", policy=None, change={}))
+    asyncio.run(store.store.create_container(OWNER_ACCOUNT, "private", policy=None, change={}))
     for header in ("x_versions_location", "x_history_location"):
         assert send(store, "other", "POST", "/b", **{header: "private"}) == 403
         assert send(store, "owner", "POST", "/b", **{header: "private"}) == 204

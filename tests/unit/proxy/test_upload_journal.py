@@ -13,7 +13,7 @@ from proxy.caller import AccessKey, IamAttributes
 from proxy.s3 import upload_cleanup, upload_journal
 from proxy.s3.upload_cleanup import abort_uploads_of
 from store.record import PARTS, ListQuery
-from tests.unit.proxy.callers import CALLERS, OWN
+from tests.unit.proxy.callers import CALLERS, OWNER_ACCOUNT
 from tests.unit.proxy.harness import BUCKET, Harness, allow, completion_body, policy_document
 
 GRANT = upload_journal.GRANT_PREFIX + "run"
@@ -50,7 +50,9 @@ def test_only_the_unfinished_uploads_of_the_grant_are_aborted(harness: Harness) 
     for _ in range(2):
         harness.run(abort_uploads_of(harness.memory, harness.env, GRANT))
     assert open_keys(harness) == ["owner", "sibling"]
-    assert not harness.run(harness.memory.list_objects(OWN, BUCKET, ListQuery(), space=PARTS)).rows
+    assert not harness.run(
+        harness.memory.list_objects(OWNER_ACCOUNT, BUCKET, ListQuery(), space=PARTS)
+    ).rows
     assert harness.s3("GET", f"{BUCKET}/b", who="run").body == b"y"
     assert harness.s3("POST", f"{BUCKET}/late?uploads", who="run").status == 403
 
