@@ -192,6 +192,8 @@ class DatabaseEngine(ABC):
             is_restart = self._restart_count != desired["restart_count"] or self.needs_restart
             if is_demoted or is_restart or desired["volume_gb"] != self._volume_gb:
                 self._health.reset()
+            elif not self._is_running():  # The restart may precede every query that would fail.
+                self._health.record(is_healthy=False)
             self._volume_gb = desired["volume_gb"]
             if is_demoted or is_restart or not self._is_running():
                 self._stop_server()
@@ -221,6 +223,8 @@ class DatabaseEngine(ABC):
     def _observe_server(self, role: Role) -> ObservedState:
         state: ObservedState
         try:
+            if not self._is_running():  # A session can outlive PostgreSQL's main process.
+                raise EngineError("The engine is not running.")
             state = self._probe()
             state["is_truncated"] = _truncate(state["databases"]) | _truncate(state["users"])
             state.update({"healthy": True, "role": role})

@@ -553,6 +553,17 @@ def test_branch_skips_a_deletion_that_ran_before_a_later_one(primary: Guest) -> 
     assert row_count(branch) == 1
 
 
+def test_crashes_count_although_no_query_failed(primary: Guest) -> None:
+    for _ in range(3):
+        assert primary.call("observe")["fault"] == ""
+        primary.shell(
+            "pid=$(cat /run/database.pid); kill -KILL $pid;"
+            " while ps -L -o state= -p $pid | grep -qv Z; do :; done"
+        )
+        assert primary.apply()["healthy"]
+    assert "crashed" in primary.call("observe")["fault"]
+
+
 def test_repeated_crashes_and_an_unwritable_volume_are_faults(primary: Guest) -> None:
     for _ in range(3):
         assert primary.call("observe")["fault"] == ""
