@@ -1,13 +1,22 @@
-"""The pytest option `--suite-counts`, which counts a suite's tests and lets none be skipped."""
+"""The pytest plugin for long tests.
+
+It installs their common programs. With `--suite-counts`, it counts them and lets none be skipped.
+"""
 
 from __future__ import annotations
 
+import os
+import shutil
 from collections.abc import Generator
 from pathlib import Path
 from typing import TypeVar
 
 import pytest
 
+from tests.support import tool_install
+
+# Guides and upstream suites assume these programs, which a minimal Debian system lacks.
+COMMON_PROGRAMS = {"curl": "curl", "jq": "jq", "nc": "netcat-openbsd", "ping": "iputils-ping"}
 # The node IDs of all collected long tests, including the deselected ones.
 LONG_TESTS = pytest.StashKey[list[str]]()
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
@@ -20,6 +29,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     config.stash[LONG_TESTS] = [item.nodeid for item in items if item.get_closest_marker("long")]
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    if item.get_closest_marker("long") and os.geteuid() == 0:
+        tool_install.debian(
+            lambda: {package for name, package in COMMON_PROGRAMS.items() if not shutil.which(name)}
+        )
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
