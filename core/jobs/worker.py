@@ -194,8 +194,8 @@ class Worker(Generic[S, P]):
     async def _poll(self) -> None:
         if len(self._running) >= self._concurrency or not await self._has_ready_jobs():
             return
-        began_s = asyncio.get_running_loop().time()
-        for row in await self._claim():
+        claimed, began_s = await self._claim()
+        for row in claimed:
             task = asyncio.create_task(self._run_in_scope(row, began_s))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -205,14 +205,16 @@ class Worker(Generic[S, P]):
         with RequestScope({"id": row["request_id"]}):
             await run_fairly(self._run_job(row, began_s), row["kind"])
 
-    async def _claim(self) -> list[JobRow[P]]:
+    async def _claim(self) -> tuple[list[JobRow[P]], float]:
+        """Claim ready jobs. Return them, and the start of their leases in event loop time."""
         async with self._service.database.write() as db:
+            began_s = asyncio.get_running_loop().time()
             now_us, slots = self._service.now_us(), self._concurrency
             claimed = await self._queue.claim(
                 db, self._owner, now_us, slots, self._running, self._handlers
             )
         self._running |= {row["id"]: self._queue.share_key(row) for row in claimed}
-        return claimed
+        return claimed, began_s
 
     async def _has_ready_jobs(self) -> bool:
         async with self._service.database.read() as db:
@@ -221,8 +223,11 @@ class Worker(Generic[S, P]):
 
     async def _renew_forever(self) -> None:
         REQUESTER.set(LEASE_RENEWAL)
+        loop = asyncio.get_running_loop()
+        due_s = loop.time() + RENEW_EVERY_S
         while True:
-            await asyncio.sleep(RENEW_EVERY_S)
+            await asyncio.sleep(due_s - loop.time())
+            due_s = loop.time() + RENEW_EVERY_S  # A slow renewal must not postpone the next one.
             if not self._leased:
                 continue
             try:
@@ -231,9 +236,10 @@ class Worker(Generic[S, P]):
                 log.warning("job leases could not be renewed: %s", error)
 
     async def _renew(self) -> None:
-        began_s, leased_jobs = asyncio.get_running_loop().time(), dict(self._leased)
-        claimed = [leased_job.row for leased_job in leased_jobs.values()]
         async with self._service.database.write() as db:
+            # The leases start now, after the wait for the write lock, which can take seconds.
+            began_s, leased_jobs = asyncio.get_running_loop().time(), dict(self._leased)
+            claimed = [leased_job.row for leased_job in leased_jobs.values()]
             renewed_ids = await self._queue.renew(db, claimed, self._service.now_us())
         for job_id, leased_job in leased_jobs.items():
             if self._leased.get(job_id) is leased_job and not leased_job.lease.expired():
@@ -348,8 +354,7 @@ class Worker(Generic[S, P]):
     async def run_until_idle(self, rounds: int = 200) -> None:
         """Run ready jobs until none is left, for tests, with or without `run_forever`."""
         for _ in range(rounds):
-            began_s = asyncio.get_running_loop().time()
-            claimed = await self._claim()
+            claimed, began_s = await self._claim()
             if not claimed:
                 return
             for row in claimed:

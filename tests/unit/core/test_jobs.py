@@ -437,7 +437,7 @@ def test_lease_renewal_overtakes_queued_background_writes(
                 order.append("other")
 
         worker = cloud.worker("a")
-        [job] = await worker._claim()
+        [job], _ = await worker._claim()
         writes = [asyncio.create_task(write()) for _ in range(20)]
         renewing = asyncio.create_task(worker._renew_forever())
         async with worker.hold(job, asyncio.get_running_loop().time()):
@@ -450,4 +450,22 @@ def test_lease_renewal_overtakes_queued_background_writes(
         assert "renewal" in order[:2]
 
     monkeypatch.setattr(QUEUE, "renew", renew)
+    on_cloud(tmp_path, work)
+
+
+def test_wait_for_the_write_lock_does_not_shorten_a_lease(tmp_path: Path) -> None:
+    async def work(cloud: Cloud) -> None:
+        worker = cloud.worker("a")
+        for claim_or_renew in (worker._poll, worker._renew):
+            async with cloud.database.write():
+                waiting = asyncio.create_task(claim_or_renew())
+                while not cloud.database._writing.waiting_requesters():
+                    await asyncio.sleep(0)
+                released_s = asyncio.get_running_loop().time()
+            await waiting
+            await cloud.until_begun()
+            assert worker._leased["job"].lease.when() >= released_s + HOLD_S
+        cloud.go.set()
+        await asyncio.gather(*worker._tasks)
+
     on_cloud(tmp_path, work)
