@@ -14,6 +14,7 @@ from core.http.message import Request, Response
 from dashboard import guide_links, markdown
 from dashboard.app import Console
 from dashboard.pages import search
+from dashboard.pages.documentation import published_files
 from dashboard.pages.resource_types import SOURCES, Result
 from dashboard.routes import PAGES, find_route
 from tests.dashboard.console_client import LoadedPage
@@ -173,3 +174,12 @@ def test_markdown_cannot_inject_markup() -> None:
     assert page.xpath("//script | //a") == []
     assert (document.title, page.xpath("//@id")) == ("A b", ["a-b", "d", "d-1"])
     assert page.xpath("//td/@class") == ["n"]
+
+
+def test_no_document_links_above_the_published_directory() -> None:
+    """Such a link works in the repository, but not in the console."""
+    assert not [
+        name
+        for name, path in published_files().items()
+        if name.endswith(".md") and "](" + "../" * (name.count("/") + 1) in path.read_text()
+    ]
