@@ -67,7 +67,13 @@ class LiveNode:
         starting, self._starting = self._starting, None
         if starting is None:
             return
-        output, _ = starting.communicate(timeout=COMMAND_TIMEOUT_S)
+        try:
+            output, _ = starting.communicate(timeout=COMMAND_TIMEOUT_S)
+        except subprocess.TimeoutExpired:
+            starting.kill()
+            starting.wait()
+            message = f"{self.name} did not start within {COMMAND_TIMEOUT_S:.0f} s"
+            raise Unavailable("StartFailed", message) from None
         if starting.returncode:
             raise Unavailable("StartFailed", f"{self.name} did not start: {output.strip()}")
 
