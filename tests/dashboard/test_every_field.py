@@ -32,6 +32,7 @@ SKIPPED_LINKS = re.compile(
 )
 READ_ONLY_CALL = re.compile(
     r"GET |HEAD |POST \S+/(validate|search/\S+)\?|POST /sqs/.*'AmazonSQS\.(Get|List)"
+    r"|POST /sns/\?Action=(Get|List)"
 )
 STEPS_MAX = 4
 # The harness has no traces or replicas to find, so the effect of these forms is their API query.

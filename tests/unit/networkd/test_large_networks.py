@@ -91,13 +91,18 @@ def test_port_changes_cost_little_more_in_a_large_network(
             costs[name] = amounts[0], len(statements)
         return costs
 
+    def least_costs(network: Item) -> dict[str, tuple[float, int]]:
+        """One timing of a few milliseconds is mostly noise, so take the least of several."""
+        lives = [life(network) for _ in range(5 if cost.is_timed else 1)]
+        return {name: min(costs[name] for costs in lives) for name in lives[0]}
+
     small, subnet = harness.network("10.9.0.0/16")
     insert_ports(harness, subnet, 3, 3)
     life(small)  # Warm up, so that one-time setup is not measured.
-    before = life(small)
+    before = least_costs(small)
     large, subnet = harness.network("10.9.0.0/16")
     insert_ports(harness, subnet, HOSTS, PORTS)
-    for name, (amount, count) in life(large).items():
+    for name, (amount, count) in least_costs(large).items():
         assert amount < 5 * before[name][0], (name, amount, before)
         assert count <= before[name][1] + SEARCH_STATEMENTS, (name, count, before)
 
