@@ -19,7 +19,8 @@ from sim import history as h
 from sim.history import Operation
 
 CONFIGURATIONS_MAX = 2_000_000
-HORIZONS_S = (8.0, 40.0, math.inf)
+# A restarting node fails dozens of requests within seconds, which only a short horizon separates.
+HORIZONS_S = (0.1, 1.0, 8.0, 40.0, math.inf)
 
 State = Any  # State of one name. For objects, this is the ETag.
 Config = tuple[State, frozenset[int]]
