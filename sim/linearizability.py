@@ -19,7 +19,7 @@ from sim import history as h
 from sim.history import Operation
 
 CONFIGURATIONS_MAX = 2_000_000
-# A restarting node fails dozens of requests within seconds, which only a short horizon separates.
+# A restarting node fails many requests. A short horizon keeps few of them pending at once.
 HORIZONS_S = (0.1, 1.0, 8.0, 40.0, math.inf)
 
 State = Any  # State of one name. For objects, this is the ETag.
