@@ -126,6 +126,7 @@ class _Writer(NamedTuple):
 
     task: asyncio.Task[Any] | None
     connection: Connection
+    ended: asyncio.Event
 
 
 SHARED_TRANSACTION: ContextVar[_Writer | None] = ContextVar("shared_transaction", default=None)
@@ -284,7 +285,7 @@ class Database:
             connection.info[AFTER] = after = dict[str, Callable[[], None]]()
             connection.info[CHANGED] = changes = dict[str, set[str]]()
             connection.info[EVENTS] = resource_events = list[ResourceEvent]()
-            self._writer = _Writer(asyncio.current_task(), connection)
+            self._writer = writer = _Writer(asyncio.current_task(), connection, asyncio.Event())
             try:
                 with deadline.running():
                     if (guard := GUARD.get()) is not None:
@@ -294,10 +295,21 @@ class Database:
                         await self._run_accounting_hook(hook, connection, changes)
             finally:
                 self._writer = None
+                writer.ended.set()
         for wake in after.values():
             wake()
         for commit_hook in self.commit_hooks:
             await commit_hook()
+
+    async def yield_to_writer(self) -> None:
+        """Pause a bulk transfer until this process's write transaction has run its statements.
+
+        Each PostgreSQL statement needs several iterations of the event loop. A transfer makes those
+        iterations long, and the writers of all nodes would wait for the lock meanwhile. The caller
+        must not be in a transaction.
+        """
+        if self._writer is not None and not self.sqlite:
+            await self._writer.ended.wait()
 
     @contextlib.asynccontextmanager
     async def _turn_to_write(self) -> AsyncIterator[Deadline]:

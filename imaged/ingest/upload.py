@@ -178,6 +178,7 @@ class Uploader:
             if count > quota_bytes:
                 async with self._service.database.read() as db:
                     quota_bytes = await limits.check_bytes(db, row, max(count, declared_size))
+            await self._service.database.yield_to_writer()
             yield chunk
 
     async def screen_and_freeze(self, row: ImageRow, size: int) -> int | None:

@@ -186,6 +186,20 @@ def test_frozen_lock_holder_is_evicted(harness: Harness, moment: str) -> None:
     harness.run(scenario)
 
 
+def test_transfer_pauses_until_a_failing_transaction_ends(harness: Harness) -> None:
+    async def scenario() -> None:
+        await harness.direct.yield_to_writer()
+        with contextlib.suppress(NotFound):
+            async with harness.direct.write() as db:
+                transfer = asyncio.create_task(harness.direct.yield_to_writer())
+                await db.execute(sa.text("SELECT 1"))
+                assert not transfer.done()
+                raise NotFound("Missing")
+        assert transfer.done()
+
+    harness.run(scenario)
+
+
 def test_commit_whose_wait_for_a_standby_is_cancelled_is_not_acknowledged(harness: Harness) -> None:
     async def scenario() -> None:
         async with without_standby(harness.direct):
