@@ -15,8 +15,16 @@ import pytest
 
 from tests.support import tool_install
 
-# Guides and upstream suites assume these programs, which a minimal Debian system lacks.
-COMMON_PROGRAMS = {"curl": "curl", "jq": "jq", "nc": "netcat-openbsd", "ping": "iputils-ping"}
+# Guides, image builders and upstream suites assume these programs, which a minimal Debian lacks.
+COMMON_PROGRAMS = {
+    "curl": "curl",
+    "jq": "jq",
+    "mcopy": "mtools",
+    "mkfs.vfat": "dosfstools",
+    "nc": "netcat-openbsd",
+    "ping": "iputils-ping",
+    "sfdisk": "fdisk",
+}
 # The node IDs of all collected long tests, including the deselected ones.
 LONG_TESTS = pytest.StashKey[list[str]]()
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
