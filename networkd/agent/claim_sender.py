@@ -15,6 +15,8 @@ from networkd.agent.netns import call_in_namespace
 from networkd.plan.plan import Claim, Plan
 
 CLAIM_INTERVAL_S = 4.0
+# A new link can drop frames for up to a second, until the kernel has processed its carrier event.
+FIRST_REPEAT_S = 0.25
 
 
 class ClaimSender:
@@ -34,11 +36,13 @@ class ClaimSender:
         self._version, self._claims = plan.version, plan.claims
 
     async def run_forever(self) -> None:
-        """Send claims until cancelled."""
+        """Send claims until cancelled. After a change, the interval starts short and doubles."""
+        wait_s = CLAIM_INTERVAL_S
         while True:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CLAIM_INTERVAL_S if self._claims else None):
+                async with asyncio.timeout(wait_s if self._claims else None):
                     await self._changed.wait()
+            wait_s = FIRST_REPEAT_S if self._changed.is_set() else min(2 * wait_s, CLAIM_INTERVAL_S)
             self._changed.clear()
             if claims := await self._confirmed_claims():
                 await self._env.offload(partial(_send_all, claims))
