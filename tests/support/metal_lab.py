@@ -85,10 +85,14 @@ class MetalLab(EngineCloud):
                 # A failed node stays locked until its machine is powered off.
                 return None if state.endswith("failed") and node["reservation"] else node
             is_resting = not node["target_provision_state"] or state.endswith(("failed", "error"))
-            assert not is_resting, f"{state}: {node['last_error']}\n{self.serial_log(name)[-3000:]}"
+            assert not is_resting, f"{state}: {node['last_error']}"
             return None
 
-        return until(arrived, f"{name} to be {' or '.join(states)}", timeout_s)
+        try:
+            return until(arrived, f"{name} to be {' or '.join(states)}", timeout_s)
+        except AssertionError as error:
+            error.add_note(self.serial_log(name)[-3000:])
+            raise
 
     def make_available(self, name: str) -> None:
         """Manage and provide an enrolled node. The cleaning boots the machine once."""

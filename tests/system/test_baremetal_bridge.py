@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import shutil
 from pathlib import Path
 
 import pytest
@@ -47,6 +48,10 @@ def test_uefi_firmware_loads_ipxe_by_tftp_through_a_mapped_bridge(tmp_path: Path
         rack.add(Model("redfish", "uefi", "virtio", 1, 768))
         rack.start(bridge)
         (machine,) = rack.machines()
+        # A failure shows this log, which is the only evidence of the firmware's attempts.
+        (cloud.data / "lab").mkdir()
+        stack.callback(shutil.rmtree, cloud.data / "lab")
+        (cloud.data / "lab" / f"{machine.name}.log").symlink_to(rack.console_log(machine))
 
         async def enroll() -> None:
             api = OpenStack(cloud.installation)
