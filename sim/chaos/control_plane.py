@@ -34,6 +34,7 @@ from sim.plane.users import Caller, User
 OBSERVED_COLUMNS = {
     **COLUMNS,
     **dict.fromkeys(("block_job", "compute_job", "image_job"), f"{JOB}, attempts"),
+    "block_transfer": "id, accepted",
     "block_volume": COLUMNS["block_volume"] + ", multiattach",
     "image_image": COLUMNS["image_image"] + ", owner",
     "network_floatingip": COLUMNS["network_floatingip"] + ", fixed_ip_address",
@@ -198,6 +199,8 @@ class LiveDriver:
         It takes two passes, because resources in use during the first pass are free in the second.
         """
         admin = self._caller(Caller, "admin")
+        for (name,) in await self.checker.rows(rules.PENDING_TRANSFERS):
+            await admin.request("volume", "DELETE", f"/volume-transfers/{name}")
         for _ in range(2):
             for kind in DELETE_ORDER:
                 resource_rows = await self.checker.rows(rules.TO_DELETE[kind])
