@@ -44,8 +44,10 @@ def with_queue(cloud: RunningCloud, work: Callable[[SqsClient, str], Awaitable[N
         client = SqsClient.from_variables(cloud.env)
         try:
             url = await client.create(work.__name__)
-            await work(client, url)
-            await client.remove(url)
+            try:
+                await work(client, url)
+            finally:  # A later test measures the space of all queues.
+                await client.remove(url)
         finally:
             client.close()
 
