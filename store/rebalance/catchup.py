@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
-from functools import cached_property
+from functools import cached_property, partial
 from typing import NamedTuple
 
 from core.ballot import ZERO
@@ -267,9 +267,11 @@ class CatchUp:
             is_chosen = self._is_chosen(partition, [target for target, _ in accepted])
             sources = [target for target, is_intact in accepted if is_intact and is_chosen]
             register = where._replace(name=name.encode())
-            copies.append(self._copy_to_joiner(partition, register, top, sources, floor=floor))
+            copies.append(
+                partial(self._copy_to_joiner, partition, register, top, sources, floor=floor)
+            )
         for start in range(0, len(copies), NAME_CONCURRENCY):
-            await asyncio.gather(*copies[start : start + NAME_CONCURRENCY])
+            await asyncio.gather(*(copy() for copy in copies[start : start + NAME_CONCURRENCY]))
 
     def _is_chosen(self, partition: PartitionMove, holders: list[Target]) -> bool:
         """Return True if `holders` are a majority of the old replicas, so their value is final."""
