@@ -83,10 +83,12 @@ def sharing_interpreter() -> Iterator[None]:
     after each system call, so a series of such calls would delay a request a hundredfold.
     """
     started_s = thread_cpu_s()
-    yield
-    used_s = thread_cpu_s() - started_s
-    if used_s > SHARED_AFTER_S and threading.current_thread() is not threading.main_thread():
-        time.sleep(used_s)
+    try:
+        yield
+    finally:  # Input that is rejected can cost as much as valid input.
+        used_s = thread_cpu_s() - started_s
+        if used_s > SHARED_AFTER_S and threading.current_thread() is not threading.main_thread():
+            time.sleep(used_s)
 
 
 class RealEnv:

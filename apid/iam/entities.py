@@ -23,6 +23,7 @@ from authd.accounts.members import GROUP, PROFILE, ROLE, USER, noun_of
 from authd.identity import users
 from authd.tables.account import MemberRow, membership
 from core.errors import Refused
+from core.fair_scheduler import pause_if_due
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.paging import PageRequest, SortKey, fetch_page
@@ -125,8 +126,12 @@ async def list_all(request: IamRequest, kind: str) -> Result:
     entity_page = await fetch_page(
         request.db, query, PageRequest([SortKey(TABLE.c.lookup)], page.size)
     )
+    rendered = []
+    for row in entity_page.rows:
+        rendered.append(render_entity(request, row))
+        await pause_if_due()  # The encoding of a role's trust policy is slow.
     return {
-        f"{noun_of(kind)}s": [render_entity(request, row) for row in entity_page.rows],
+        f"{noun_of(kind)}s": rendered,
         **pagination_elements(entity_page, lambda item: item["lookup"]),
     }
 

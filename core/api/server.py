@@ -307,6 +307,8 @@ class ApiConnection(Connection):
         headers = [*response.headers, ("Server", "Ringstack")]
         if isinstance(body, bytes) and size is None:
             size = len(body)
+        if isinstance(body, bytes) and len(body) > limits.MIB:
+            body = _slices(body)
         if size is not None and response.status not in BODYLESS:
             headers.append(("Content-Length", str(size)))
         if isinstance(body, bytes):
@@ -380,3 +382,10 @@ def _header_size_error(web_request: web.BaseRequest) -> tuple[int, str] | None:
     """
     is_small = _header_bytes(web_request) <= limits.HEADER_BYTES_MAX
     return None if is_small else (431, "the request headers are too large")
+
+
+async def _slices(body: bytes) -> AsyncIterator[bytes]:
+    """Yield a large body in parts, because aiohttp would copy all of it in one step."""
+    for start in range(0, len(body), limits.MIB):
+        yield body[start : start + limits.MIB]
+        await asyncio.sleep(0)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from core.fair_scheduler import pause_if_due
 from core.json_types import JsonObject
 from ec2d.actions.base import LISTING, Action, Ec2Request
 from ec2d.mapping import ids, records, resources, tags
@@ -51,12 +52,13 @@ async def describe_tags(request: Ec2Request) -> JsonObject:
     filters = request.parameters.get("Filters", ())
     type_filters = [each for each in filters if each.get("Name") == "resource-type"]
     types = [{"ResourceType": kind.name, "kind": kind} for kind in ids.KINDS]
-    items = [
-        {"ResourceId": kind.ec2_id(resource["id"]), "ResourceType": kind.name, **tag, "Tags": [tag]}
-        for kind in (each["kind"] for each in apply_filters(types, type_filters, FILTERS))
-        for resource, record in await request.fetch_listed(kind, "")
-        for tag in tags.tag_list(kind, resource, record)
-    ]
+    items: list[JsonObject] = []
+    for kind in (each["kind"] for each in apply_filters(types, type_filters, FILTERS)):
+        for resource, record in await request.fetch_listed(kind, ""):
+            owner = {"ResourceId": kind.ec2_id(resource["id"]), "ResourceType": kind.name}
+            resource_tags = tags.tag_list(kind, resource, record)
+            items += ({**owner, **tag, "Tags": [tag]} for tag in resource_tags)
+            await pause_if_due()
     page, token = select_page(
         apply_filters(items, filters, FILTERS),
         {"MaxResults": PAGE_MAX} | request.parameters,

@@ -7,6 +7,7 @@ from typing import Any
 from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, forbidden
 from core.api.route import Route
+from core.cooperative_yield import iterate_cooperatively
 from imaged import access, listing, states
 from imaged.api import view
 from imaged.api.body import decode_json, json_object, media_type
@@ -51,7 +52,7 @@ class Images(Handlers):
         )
         visible_images = [
             self._render(call, row)
-            for row in page.rows
+            async for row in iterate_cooperatively(page.rows, listing.READ_BATCH_SIZE)
             if access.is_allowed(call, VisibleImage(row, row["id"] in shared), "get_image")
         ]
         return {"images": visible_images} | listing.page_links(call.query, "images", page)

@@ -5,10 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from email.utils import formatdate
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from core.env import Env
-from core.fair_lock import REQUESTER
 from core.http.server import Body, Headers, Response, header_text
 from core.limits import MIB
 from proxy.access.principal import canonical_id, project_of
@@ -16,6 +15,7 @@ from proxy.accounts import Accounts, NullAccounts
 from proxy.authorization import AuthorizationResult
 from proxy.bucket_directory import BucketDirectory, BucketLocation
 from proxy.caller import Identity
+from proxy.long_computation import compute
 from proxy.notification.notifier import Notifier
 from proxy.quota import Quotas
 from proxy.s3.errors import S3Error
@@ -183,10 +183,9 @@ class Call:
         data = await self.read_body(size_max=size_max, use_checksum_headers=use_checksum_headers)
         if not data.strip():
             raise S3Error("MissingRequestBodyError")
-        if len(data) <= SHORT_DOCUMENT_BYTES:
-            return parse(data, root, elements_max=elements_max)
-        REQUESTER.set(self.identity.account)
-        return await self.env.offload(lambda: parse(data, root, elements_max=elements_max))
+        parse_data = partial(parse, data, root, elements_max=elements_max)
+        is_long = len(data) > SHORT_DOCUMENT_BYTES
+        return await compute(self.env, self.identity.account, parse_data, is_long=is_long)
 
     async def read_body(
         self, *, size_max: int = DOCUMENT_BYTES_MAX, use_checksum_headers: bool = True

@@ -23,6 +23,7 @@ from typing import NamedTuple
 from core import limits
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
 from core.http.server import Response
+from proxy.long_computation import compute
 from proxy.s3 import checksum, encryption, storage_class, upload
 from proxy.s3.authorization import commit_check, reauthorize
 from proxy.s3.call import Call, xml_response
@@ -46,6 +47,7 @@ from store.record import PARTS, Draft, ObjectRecord, PartMark, StoredObject
 
 DOCUMENT_BYTES_MAX = 4 * limits.MIB
 ELEMENTS_MAX = 100_000  # Enough for ten thousand parts with all their elements.
+SHORT_LIST_PARTS = 500
 
 
 class RequestedPart(NamedTuple):
@@ -65,7 +67,10 @@ async def complete_upload(call: Call) -> Response:
         elements_max=ELEMENTS_MAX,
         use_checksum_headers=False,
     )
-    requested_parts = parse_part_list(node)
+    is_long = len(node.children) > SHORT_LIST_PARTS
+    requested_parts = await compute(
+        call.env, call.identity.account, lambda: parse_part_list(node), is_long=is_long
+    )
     upload_id = call.query.get("uploadId", "")
     try:
         upload_object = await find_upload(call, states=(upload.OPEN, upload.COMPLETING))

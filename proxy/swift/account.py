@@ -6,7 +6,10 @@ operator (405), as in a Swift cluster without account management.
 
 from __future__ import annotations
 
+from functools import partial
+
 from core.http.server import Response
+from proxy.long_computation import compute
 from proxy.swift import accept, account_acl, listing, metadata, quota
 from proxy.swift.auth import denied
 from proxy.swift.call import Call
@@ -31,7 +34,9 @@ async def get(call: Call) -> Response:
         return no_content(headers)
     page = await call.store.list_containers(call.account, query)
     entries = listing.container_entries(page.rows, call.context.policy_name)
-    body = listing.render("account", call.account, entries, content_type)
+    render = partial(listing.render, "account", call.account, entries, content_type)
+    is_long = listing.is_slow_to_render(entries, content_type)
+    body = await compute(call.env, call.account, render, is_long=is_long)
     return Response(200, headers, body) if body else no_content(headers)
 
 

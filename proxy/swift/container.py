@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import partial
 
 from core.errors import Conflict, NotFound, Refused
 from core.http.server import Response
 from proxy.access import container_acl as acl
 from proxy.access.container_acl import READ, WRITE
 from proxy.access.public_access_block import public_access_block_of
+from proxy.long_computation import compute
 from proxy.swift import accept, link_listing, listing, metadata, quota, versioning
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
@@ -60,7 +62,9 @@ async def _render_listing(call: Call, query: ListQuery, content_type: str) -> by
     entries = listing.object_entries(page.rows)
     if content_type == accept.JSON and await link_listing.fill_links(call, entries):
         memo = {}  # Do not cache, because link targets can change independently of the page.
-    body = listing.render("container", call.container, entries, content_type)
+    render = partial(listing.render, "container", call.container, entries, content_type)
+    is_long = listing.is_slow_to_render(entries, content_type)
+    body = await compute(call.env, call.account, render, is_long=is_long)
     memo["swift", content_type] = body
     return body
 

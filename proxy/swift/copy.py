@@ -159,7 +159,7 @@ def _copied_from_headers(
 async def _copy_manifest(call: Call, source_object: StoredObject, copy_draft: Draft) -> Response:
     """Store the same manifest again, revalidating all its segments."""
     segments = await LargeObject(call.store, source_object, permit=None, depth=0).segments()
-    requested_segments = manifest.parse(manifest.encode_raw(segments), (call.container, call.name))
+    requested_segments = await slo.parse_manifest(call, manifest.encode_raw(segments))
     return await slo.store(call, requested_segments, copy_draft, "")
 
 

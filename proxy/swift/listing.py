@@ -20,6 +20,7 @@ from proxy.swift.timestamp import iso, iso_second
 from store.record import ContainerRow, ObjectRow, Summary
 
 MD5_CHARS = 32
+SHORT_XML_ROWS = 200
 XML_HEAD = '<?xml version="1.0" encoding="UTF-8"?>\n'
 
 
@@ -166,6 +167,11 @@ def _xml_row(entry: Entry) -> str:
     return _element("object", [(name, getattr(entry, name)) for name in names])
 
 
+def is_slow_to_render(entries: Sequence[Entry], content_type: str) -> bool:
+    """Return True for a long XML listing, whose fields are escaped one by one in Python."""
+    return content_type not in {JSON, PLAIN} and len(entries) > SHORT_XML_ROWS
+
+
 def render(kind: str, base: str, entries: Sequence[Entry], content_type: str) -> bytes:
     """Render a listing body. `kind` is "account" or "container", and `base` its name."""
     if content_type == JSON:
@@ -173,5 +179,5 @@ def render(kind: str, base: str, entries: Sequence[Entry], content_type: str) ->
     if content_type == PLAIN:
         names = [e.subdir if isinstance(e, SubdirEntry) else e.name for e in entries]
         return "".join(f"{name}\n" for name in names).encode()
-    rows = "".join(_xml_row(entry) for entry in entries)
-    return f"{XML_HEAD}<{kind} name={_attribute(base)}>{rows}</{kind}>".encode()
+    parts = (f"{XML_HEAD}<{kind} name={_attribute(base)}>", *map(_xml_row, entries), f"</{kind}>")
+    return b"".join(part.encode() for part in parts)  # Joining bytes releases the interpreter lock.

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import base64
 from collections.abc import AsyncIterator, Sequence
+from functools import partial
 
 from core.cooperative_yield import iterate_cooperatively
 from core.errors import NotFound, RingstackError
@@ -24,6 +25,7 @@ from proxy.large_objects import (
     open_large,
     read_permitted,
 )
+from proxy.long_computation import compute
 from proxy.swift import condition, draft, manifest, metadata, ranges
 from proxy.swift.accept import report_type
 from proxy.swift.auth import commit_check, read_authorizer
@@ -45,8 +47,9 @@ from proxy.swift.versioning import version_headers
 from store.record import BodyDigest, Draft, ObjectName, StoredObject
 
 CONCURRENCY = 16
-# The largest size that clients can represent. Nested manifests could exceed it.
 ITEMS_PER_TURN = 200
+SHORT_MANIFEST_BYTES = 32 * 1024
+# The largest size that clients can represent. Nested manifests could exceed it.
 SIZE_MAX = (1 << 63) - 1
 
 
@@ -61,7 +64,7 @@ async def put(call: Call) -> Response:
     if length is not None and length > MANIFEST_BYTES_MAX:
         raise SwiftError(413, f"Manifest File > {MANIFEST_BYTES_MAX} bytes")
     body = await call.request.body.read_all(MANIFEST_BYTES_MAX)
-    items = manifest.parse(body, (call.container, call.name))
+    items = await parse_manifest(call, body)
     etag = call.headers.get(b"etag")
     expected_etag = condition.plain_etag(etag.decode("latin-1")) if etag else ""
     attributes = metadata.object_attributes(call.headers)
@@ -69,6 +72,12 @@ async def put(call: Call) -> Response:
     content_type = draft.content_type_of(call.headers, call.name)
     base_draft = Draft(content_type, attributes, expires_s)
     return await store(call, items, base_draft, expected_etag)
+
+
+async def parse_manifest(call: Call, body: bytes) -> list[manifest.ManifestItem]:
+    """Parse a manifest for the request's object. The errors are those of `manifest.parse`."""
+    parse = partial(manifest.parse, body, (call.container, call.name))
+    return await compute(call.env, call.account, parse, is_long=len(body) > SHORT_MANIFEST_BYTES)
 
 
 async def store(
