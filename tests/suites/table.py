@@ -118,7 +118,7 @@ SUITES = {
     ),
     "performance": Suite(
         "One project cannot stall another, and the benchmarks run",
-        "security/* system/test_queue_performance* unit/bench/*",
+        "security/* system/test_idle_memory* system/test_queue_performance* unit/bench/*",
         f"{SERVICES} bench/",
         exclusive=True,
     ),

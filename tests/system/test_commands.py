@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+import psutil
 import pytest
 import requests
 
@@ -29,7 +30,8 @@ LIBRARIES = "import sqlalchemy.ext.asyncio, numpy, cryptography.x509, lxml.etree
 # Time to the first PUT, as a multiple of the time to import LIBRARIES, which is independent of this
 # project's code.
 FIRST_PUT_RATIO_MAX = 8.0
-PSS_BYTES_MAX = 350_000_000
+# PSS depends on the other tests that share library pages, so `test_idle_memory.py` checks it alone.
+ANONYMOUS_BYTES_MAX = 350_000_000
 CANARY = "canary-5e1d9c"
 
 
@@ -56,7 +58,7 @@ def wait_until_all_ready(cloud: RunningCloud) -> list[dict[str, Any]]:
 
 
 def test_status_shows_every_process_with_ports_and_memory(cloud: RunningCloud) -> None:
-    """All processes are alive and ready, and together use less than 350 MB."""
+    """All processes are alive and ready, and together allocate less than 350 MB."""
     rows = wait_until_all_ready(cloud)
     names = [row["name"] for row in rows]
     assert names[0] == "supervisor"
@@ -68,7 +70,8 @@ def test_status_shows_every_process_with_ports_and_memory(cloud: RunningCloud) -
     http = {row["ports"]["http"] for row in rows if row["name"].startswith("proxy")}
     assert len(http) == 1
     assert all("metrics" in row["ports"] for row in rows[1:])
-    assert sum(row["pss_bytes"] for row in rows) <= PSS_BYTES_MAX
+    mappings = (each for row in rows for each in psutil.Process(row["pid"]).memory_maps())
+    assert sum(mapping.anonymous for mapping in mappings) <= ANONYMOUS_BYTES_MAX
     table = cloud.command("status").splitlines()
     assert len(table) == len(rows) + 3
     assert "can be read and written" in table[0]
