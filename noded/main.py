@@ -151,12 +151,20 @@ async def join_cluster(env: Env, sources: NodeMetrics, trust: Trust, role: Role)
     def install_newest_ring() -> None:
         cluster.install(sources.rings.newest())
 
+    async def serve_until_cancelled() -> None:
+        # An exiting process waits for its threads, and would answer new requests with errors.
+        # Clients repeat a request only if it gets no answer.
+        try:
+            await daemon.watch_membership(trust, server.frames)
+        finally:
+            server.frames.close()
+
     return (
         sources.gossip.run_forever(),
         sources.database.refresh_forever(),
         role.follow_database(install_newest_ring),
         follow_shared_settings(installation, trust),
-        daemon.watch_membership(trust, server.frames),
+        serve_until_cancelled(),
         device_cluster_record.copy_membership_forever(installation, trust),
     )
 
