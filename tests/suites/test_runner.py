@@ -123,7 +123,7 @@ def test_retry_on_the_same_code_is_not_a_pass(repository: Repository) -> None:
 
 
 def test_output_of_a_failed_run_belongs_to_the_owner_of_the_clone(repository: Repository) -> None:
-    tool_install.require_root("changing the owner of a clone")
+    tool_install.require_root("change the owner of a clone")
     root = repository.root
     repository.write_test("tests/fuzz/test_other.py", "assert False")
     repository.commit()
