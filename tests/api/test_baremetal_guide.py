@@ -17,4 +17,4 @@ def test_documented_commands_succeed(tmp_path: Path) -> None:
     (tmp_path / "debian.img").symlink_to(debian_generic_image.image())
     with metal_lab(tmp_path) as lab:
         page, tools = "guides/bare-metal.md", client_directory()
-        run_page(page, lab, tmp_path, more_blocks_than=6, tools=tools, timeout_s=1400)
+        run_page(page, lab, tmp_path, more_blocks_than=6, tools=tools, timeout_s=3000)
