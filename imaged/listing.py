@@ -28,7 +28,7 @@ DIALECT = Dialect(
     invalid_number="limit param must be an integer",
     mixed_sort="Old and new sorting syntax cannot be combined",
 )
-READ_BATCH_SIZE = 200  # Images per read, because their properties can be large.
+READ_BATCH_SIZE = 40  # Images per read. Each can have 100 kB of properties and tags.
 SORT_KEYS = by_name(
     image.c.name,
     image.c.status,
