@@ -8,7 +8,6 @@ from typing import Any, Protocol
 import msgspec
 
 from core.errors import Refused
-from meterd.calculations import CALCULATIONS
 from meterd.contract import Batch, SignedBatch
 from meterd.points import Points
 
@@ -50,6 +49,9 @@ class InProcessMeasures:
         return await self.points.metric_ids(after, limit)
 
     async def calculate(self, name: str, request: Any) -> Any:
+        # A daemon that only stores points saves the memory of the query engines.
+        from meterd.calculations import CALCULATIONS
+
         if name not in CALCULATIONS:
             raise Refused("NoSuchCalculation", f"there is no calculation {name!r}")
         return await CALCULATIONS[name](self.points, request)

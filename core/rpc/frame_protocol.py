@@ -33,7 +33,8 @@ class FrameProtocol(asyncio.BufferedProtocol):
     """
 
     def __init__(self) -> None:
-        self._buffer = bytearray(BUFFER_BYTES)
+        # Pages use no memory until they are written, and most connections need only the first.
+        self._buffer = uninitialized_buffer(BUFFER_BYTES)
         self._view = memoryview(self._buffer)
         self._start = 0
         self._end = 0

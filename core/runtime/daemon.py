@@ -26,7 +26,7 @@ from core.rpc.link import FrameServer
 from core.rpc.mtls import Trust
 from core.runtime import daemon_log
 from core.runtime.daemon_state import WAITING
-from core.runtime.malloc_tuning import trim_heap_when_idle
+from core.runtime.malloc_tuning import trim_heap, trim_heap_when_idle
 from core.runtime.parent_death import ALIVE_FD, LISTEN_FD, PARENT, exit_with_parent
 
 READY_FD = "RINGSTACK_READY_FD"
@@ -51,6 +51,7 @@ def report_ready(ports: dict[str, int]) -> None:
     """Report readiness and the listening ports to the supervisor."""
     fd = os.environ.pop(READY_FD, None)
     if fd is not None:
+        trim_heap()  # The buffers of the start-up are free now.
         os.write(int(fd), msgspec.json.encode(ports))
         os.close(int(fd))
 

@@ -21,7 +21,7 @@ _new_bytearray.restype = ctypes.py_object
 
 
 def uninitialized_buffer(length: int) -> bytearray:
-    """Return an uninitialised buffer, which the caller must overwrite completely.
+    """Return an uninitialised buffer. The caller may read only the bytes that it has written.
 
     Zeroing the buffer would cost about 5% of the time of a streaming write.
     """
@@ -35,6 +35,11 @@ def cpu_s() -> float:
     return used.ru_utime + used.ru_stime
 
 
+def trim_heap() -> None:
+    """Release free heap memory to the system."""
+    ctypes.CDLL(None).malloc_trim(0)
+
+
 async def trim_heap_when_idle() -> None:
     """Release free heap memory to the system after each busy period, forever."""
     before, busy = cpu_s(), True
@@ -45,5 +50,5 @@ async def trim_heap_when_idle() -> None:
         if quiet and busy:
             # Exceptions in reference cycles with their frames keep those frames' data alive.
             gc.collect()
-            ctypes.CDLL(None).malloc_trim(0)
+            trim_heap()
         busy = not quiet

@@ -9,14 +9,15 @@ from __future__ import annotations
 
 import hashlib
 import zlib
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
-from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 SERVER, DISK, INTERFACE = "server", "disk", "interface"
 BATCH_BYTES_MAX = 4 << 20  # Limit on the encoded size.
@@ -87,6 +88,10 @@ def read(raw: bytes) -> tuple[Batch, bytes]:
     Raises:
         Corrupt: The batch is damaged or its signature does not match that key.
     """
+    # The meter daemon only stores batches, and saves the memory of this library.
+    from cryptography.exceptions import InvalidSignature
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
     signed: Signed = _decoded(raw, Signed)
     try:
         Ed25519PublicKey.from_public_bytes(signed.key).verify(

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ctypes
 import gc
 import logging
 from collections.abc import Callable
@@ -22,6 +21,7 @@ from core.errors import NotFound, RingstackError
 from core.notifier import Notifier
 from core.observability.metric_catalog import NETWORK_FAULTS, NETWORK_STEPS, Sample
 from core.rpc.service_client import ServiceLink
+from core.runtime.malloc_tuning import trim_heap
 from networkd.agent.api_client import ApiClient
 from networkd.agent.claim_sender import ClaimSender
 from networkd.agent.host import Host
@@ -47,7 +47,7 @@ def release_memory() -> None:
     The kernel's replies are large and are discarded after each pass.
     """
     gc.collect()
-    ctypes.CDLL(None).malloc_trim(0)
+    trim_heap()
 
 
 class AgentContext(NamedTuple):
