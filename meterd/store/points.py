@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Sequence
+from contextlib import nullcontext
 
 from core.env import Env
 from core.errors import NotFound, Refused, Unavailable
@@ -26,6 +27,7 @@ READ_POINTS_MAX = 5_000_000  # Per read: 80 MB.
 # Limit on points in memory while blocks cannot be written.
 BACKLOG_POINTS_MAX = 4 * HEAD_POINTS_MAX
 ATTEMPTS_MAX = 5
+LARGE_BATCH_METRICS = 2000  # The default size of Prometheus's remote writes.
 METRICS_PER_BATCH = 64
 LISTED_MAX = 10_000
 
@@ -36,6 +38,7 @@ class RingPoints:
     def __init__(self, env: Env, store: Store) -> None:
         objects = StoreObjects(store, ACCOUNT)
         self._journal = Journal(env, objects)
+        self._large_batch = asyncio.Lock()
         self._reader = BlockReader(objects)
         self.compactor = Compactor(env, objects, self._journal, self._reader)
 
@@ -52,7 +55,16 @@ class RingPoints:
             Unavailable: The store is unreachable or compaction is behind.
             Full: The store has no free space.
         """
-        written = metric_points_of(batch)
+        # Large batches take turns, so that a query waits for at most one of them.
+        async with self._large_batch if len(batch) > LARGE_BATCH_METRICS else nullcontext():
+            await self._append(batch)
+
+    async def _append(self, batch: Batch) -> None:
+        items = list(batch.items())
+        written = metric_points_of(dict(items[:LARGE_BATCH_METRICS]))
+        for start in range(LARGE_BATCH_METRICS, len(items), LARGE_BATCH_METRICS):
+            await asyncio.sleep(0)
+            written += metric_points_of(dict(items[start : start + LARGE_BATCH_METRICS]))
         if not written:
             return
         if self.recent_points >= BACKLOG_POINTS_MAX:
