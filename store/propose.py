@@ -31,6 +31,7 @@ class QuorumValue(NamedTuple):
         floor: The highest range floor reported. Records at or below it may have been reclaimed.
         generation: The highest generation of the devices that hold the record.
         holders: The positions of the replicas that hold the record.
+        newest_generation: The highest generation of all devices that responded.
     """
 
     state: wire.ReplicaState
@@ -40,6 +41,7 @@ class QuorumValue(NamedTuple):
     floor: bytes = b""
     generation: int = 0
     holders: Sequence[int] = ()
+    newest_generation: int = 0
 
 
 class Blocked(NamedTuple):
@@ -117,12 +119,12 @@ def evaluate_replies(
     body: bytes | memoryview = b""
     complete = False
     holders: list[int] = []
-    floor, generation = b"", 0
+    floor, generation, newest = b"", 0, 0
     for position, frame in replies.items():
         if frame.status != wire.OK:
             continue
         state = wire.decode_replica_state(frame.head)
-        floor = max(floor, state.floor)
+        floor, newest = max(floor, state.floor), max(newest, state.generation)
         if best is None or state.ballot > best.ballot:
             best, body, complete, holders, generation = state, b"", False, [], 0
         if state.ballot == best.ballot:
@@ -132,7 +134,7 @@ def evaluate_replies(
                 body, complete = frame.body, True
     assert best is not None
     return QuorumValue(
-        best, body, majority.is_met_by(holders), complete, floor, generation, holders
+        best, body, majority.is_met_by(holders), complete, floor, generation, holders, newest
     )
 
 

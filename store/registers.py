@@ -168,7 +168,8 @@ class Registers(RegisterReader):
             return None
         ballot, value = series.ballot, series.prepared
         new, _ = call_decide(decide, ABSENT)
-        if new is None:  # The prepare's result is old, so it cannot justify a response.
+        # The prepare's result is old, so it cannot justify a response.
+        if new is None or _is_late(new, value):
             return None
         body = body_of(envelope_of(value), ballot, new)
         check_size(new, body)
@@ -296,6 +297,8 @@ class Registers(RegisterReader):
             finally:
                 # Break the cycle between the exception and this frame, which holds all data read.
                 del rejection
+        if _is_late(new, value):
+            raise _too_late()
         attempt.request_id, attempt.sent = request_id, True
         head = accept_head(register, value.generation, ballot, new=new, body=body)
         sample = self._sample(register, replicas) if new.record != envelopes.NIL else None
@@ -509,14 +512,27 @@ class Registers(RegisterReader):
             return None
         propose.raise_if_moved(replies)
         if any(frame.status == wire.LATE for frame in replies.values()):
-            raise UnknownOutcome(
-                "TooLate",
-                "the upload took so long that garbage collection may have deleted its data; "
-                "upload it again",
-            )
+            raise _too_late()
         if (fence := propose.find_fence(replies)) is not None:
             raise Stale(fence.stage)
         return propose.summarize_failure(replies, len(accept_round.targets))
+
+
+def _is_late(new: NewRecord, prepared: QuorumValue) -> bool:
+    """Return True if garbage collection may have deleted the blobs that a record adds.
+
+    Each acceptor checks this too, but a device that joined after the last pass would accept the
+    record. A later read could then adopt it from that one device.
+    """
+    return bool(new.flags & wire.HAS_BLOBS) and new.stamp < prepared.newest_generation - 1
+
+
+def _too_late() -> UnknownOutcome:
+    return UnknownOutcome(
+        "TooLate",
+        "the upload took so long that garbage collection may have deleted its data; "
+        "upload it again",
+    )
 
 
 def _accept_condition(replicas: Replicas) -> Callable[[Replies], bool]:
