@@ -49,7 +49,7 @@ class InProcessMeasures:
         return await self.points.metric_ids(after, limit)
 
     async def calculate(self, name: str, request: Any) -> Any:
-        # A daemon that only stores points saves the memory of the query engines.
+        # Importing the query engines here saves memory until the first query.
         from meterd.calculations import CALCULATIONS
 
         if name not in CALCULATIONS:

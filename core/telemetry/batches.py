@@ -88,7 +88,7 @@ def read(raw: bytes) -> tuple[Batch, bytes]:
     Raises:
         Corrupt: The batch is damaged or its signature does not match that key.
     """
-    # The meter daemon only stores batches, and saves the memory of this library.
+    # Importing here saves memory in the meter daemon, which never verifies a batch.
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
