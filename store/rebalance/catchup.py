@@ -9,13 +9,16 @@ decision. A device in doubt may have lost a decision and does not count.
 A record held by a majority of the old set is copied to the joiner as chosen. Any other record is
 settled by a separate round, which both sets must confirm. Names decided during the joint epoch are
 already known to both sets.
+
+The joiner also receives the old set's garbage collection generation, even if the partition is
+empty. Otherwise, the new set could accept an upload whose blobs a sweep has already deleted.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property, partial
 from typing import NamedTuple
 
@@ -78,6 +81,7 @@ class CatchUp:
         self._throttle = throttle
         self._epoch = cluster.epoch
         self._targets = cluster.placement.targets
+        self._generations: dict[int, int] = {}  # By device ID.
         self.copied = 0
         self.ranges_seen = 0
         self.waiting: set[int] = moving_partitions(cluster.epoch)
@@ -124,6 +128,11 @@ class CatchUp:
             on_joiner, *on_old = (occupied[listing] for listing in self._listings(move))
             responses = [partitions for partitions in on_old if partitions is not None]
             if on_joiner is None or not move.is_majority(len(responses)):
+                continue
+            fenced = [old for old, reply in zip(move.old, on_old, strict=True) if reply is not None]
+            try:
+                await self._raise_generation(move.joiner, fenced)
+            except Unavailable:
                 continue
             used = set().union(*(numbers & partitions for partitions in (on_joiner, *responses)))
             self.waiting -= numbers - used
@@ -177,6 +186,7 @@ class CatchUp:
         if joiner_ranges is None or not partition.is_majority(len(old_ranges)):
             raise QuorumNotReady(number)
         fenced = tuple(replica for replica in partition.old if replica.device in old_ranges)
+        await self._raise_generation(joiner, fenced)
         range_ids = sorted({range_id for ranges in old_ranges.values() for range_id in ranges})
         self.ranges_seen += len(range_ids)
         for start in range(0, len(range_ids), RANGE_CONCURRENCY):
@@ -186,6 +196,25 @@ class CatchUp:
                     for range_id in range_ids[start : start + RANGE_CONCURRENCY]
                 )
             )
+
+    async def _raise_generation(self, joiner: Target, fenced: Sequence[Target]) -> None:
+        """Raise a joiner to the highest garbage collection generation among the old replicas.
+
+        Each device is queried only once, because any later sweep raises the joiner itself.
+
+        Raises:
+            Unavailable: One of the devices does not respond.
+        """
+        known = self._generations
+        for target in (joiner, *fenced):
+            if target.device not in known:
+                frame = await self._call(target, wire.GENERATION, b"")
+                known[target.device] = maintenance_wire.decode_generation(frame.head).number
+        newest = max((known[replica.device] for replica in fenced), default=0)
+        if newest > known[joiner.device]:
+            head = wire.encode(maintenance_wire.SweepCall(newest))
+            await self._call(joiner, wire.BEGIN_SWEEP, head)
+            known[joiner.device] = newest
 
     async def _copy_range(
         self,
