@@ -35,15 +35,15 @@ help: ## List the targets
 
 setup: $(RUN_STAMP) guests ## Install Debian packages and create .venv
 
-$(RUN_STAMP): requirements.txt pyproject.toml setup.sh
-	@./setup.sh "$(PYTHON)" "$(VENV)" requirements.txt
+$(RUN_STAMP): requirements/runtime.txt pyproject.toml setup.sh
+	@./setup.sh "$(PYTHON)" "$(VENV)" requirements/runtime.txt
 	@touch $(RUN_STAMP)
 	@$(HAND_OVER)
 
 dev: $(DEV_STAMP) guests ## Run setup and install the test and lint tools
 
-$(DEV_STAMP): requirements-dev.txt pyproject.toml setup.sh
-	@./setup.sh "$(PYTHON)" "$(VENV)" requirements-dev.txt
+$(DEV_STAMP): requirements/dev.txt pyproject.toml setup.sh
+	@./setup.sh "$(PYTHON)" "$(VENV)" requirements/dev.txt
 	@touch $(RUN_STAMP) $(DEV_STAMP)
 	@$(HAND_OVER)
 
@@ -128,7 +128,7 @@ gallery: dev ## Save screenshots of every console page in build/gallery
 
 docs: ## Build the documentation site in build/docs; a broken link fails the build
 	@test -x $(VENV)/docs/bin/mkdocs || { "$(PYTHON)" -m venv $(VENV)/docs && \
-		$(VENV)/docs/bin/pip --disable-pip-version-check -q install -r requirements-docs.txt; }
+		$(VENV)/docs/bin/pip --disable-pip-version-check -q install -r requirements/docs.txt; }
 	@$(VENV)/docs/bin/mkdocs build
 
 clean: ## Remove the virtual environment and caches

@@ -28,7 +28,7 @@ from core.errors import failure_reason
 from core.installation import Installation
 
 ROOT = Path(__file__).parent.parent
-REQUIREMENTS = ROOT / "requirements-bench.txt"
+REQUIREMENTS = ROOT / "requirements/bench.txt"
 FILL_CONNECTIONS = 16
 STOP_TIMEOUT_S = 60
 

@@ -26,14 +26,14 @@ compile() {
     "$python" -m compileall -f -j 0 --invalidation-mode unchecked-hash -d "$prefix/$site" "$1"
 }
 
-# The dependencies are reused until requirements.txt or Python changes.
+# The dependencies are reused until requirements/runtime.txt or Python changes.
 install_dependencies() {
-    stamp="$("$python" -VV && cat requirements.txt)"
+    stamp="$("$python" -VV && cat requirements/runtime.txt)"
     [ "$stamp" != "$(cat "$work/dependencies.stamp" 2>/dev/null)" ] || return 0
     rm -rf "$work"
     "$python" -m venv "$work/pip"
     "$work/pip/bin/pip" install --no-deps --no-compile --target "$work/dependencies" \
-        -r requirements.txt
+        -r requirements/runtime.txt
     compile "$work/dependencies" || true # Some packages include files for other Pythons.
     echo "$stamp" >"$work/dependencies.stamp"
 }

@@ -16,7 +16,7 @@ import msgpack
 from tests.fuzz import harness
 from tests.support import tool_install
 
-# Atheris is not in requirements-dev.txt, because it has wheels for few platforms.
+# Atheris is not in requirements/dev.txt, because it has wheels for few platforms.
 ATHERIS = "atheris==3.0.0"
 ENVIRONMENT = Path(f"~/.cache/ringstack/test-atheris-{sys.implementation.cache_tag}").expanduser()
 OPTIONS = (

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 # Every cloud runs these packages, so they are inputs of every suite.
 COMMON = """core/ cli/ apid/ authd/ noded/ ring/ objectd/ store/ proxy/
-    pyproject.toml requirements.txt requirements-dev.txt"""
+    pyproject.toml requirements/runtime.txt requirements/dev.txt"""
 COMPUTE = "volume/ blockd/ imaged/ networkd/ computed/"
 SERVICES = f"""{COMPUTE} balancerd/ secretd/ ec2d/ guestd/ databased/ sparkd/ metald/ stackd/
     meterd/ queued/"""

@@ -134,7 +134,7 @@ def test_output_of_a_failed_run_belongs_to_the_owner_of_the_clone(repository: Re
 
 
 def test_uncommitted_code_is_never_published(repository: Repository) -> None:
-    repository.write_test(FIRST, "open('requirements.txt', 'w').close()")
+    repository.write_test(FIRST, "open('pyproject.toml', 'w').close()")
     repository.commit()
     assert repository.run("queues") == (1, [FIRST, SECOND])  # The tree changes during this run.
     assert repository.run("queues") == (0, [FIRST, SECOND])

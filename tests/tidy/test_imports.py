@@ -55,8 +55,8 @@ def test_every_internal_import_resolves_to_a_file() -> None:
 
 
 def test_every_third_party_import_is_declared() -> None:
-    """Each imported library is in requirements.txt or the standard library."""
-    listed = (ROOT / "requirements.txt").read_text().lower().replace("-", "_")
+    """Each imported library is in requirements/runtime.txt or the standard library."""
+    listed = (ROOT / "requirements/runtime.txt").read_text().lower().replace("-", "_")
     distributions = {
         "pyeclib": "pyeclib",
         "re2": "google_re2",

@@ -191,7 +191,8 @@ def test_device_created_by_root_belongs_to_the_cloud_owner(tmp_path: Path) -> No
 @pytest.mark.parametrize("stamp", [".ready", ".ready-dev"])
 def test_venv_installed_by_root_belongs_to_the_clone_owner(tmp_path: Path, stamp: str) -> None:
     """After `sudo make setup`, `make dev` and `pip install` must work without sudo."""
-    for name in ("requirements.txt", "requirements-dev.txt", "pyproject.toml"):
+    (tmp_path / "requirements").mkdir()
+    for name in ("requirements/runtime.txt", "requirements/dev.txt", "pyproject.toml"):
         (tmp_path / name).touch()
     (tmp_path / "setup.sh").write_text('#!/bin/sh\nmkdir -p "$2/lib"\n')
     (tmp_path / "setup.sh").chmod(0o755)
