@@ -18,8 +18,7 @@ from dashboard.request_context import PREFIX, PageRequest
 if TYPE_CHECKING:
     from dashboard.markdown import Document
 
-# A wheel contains a copy of docs/ inside this package; see pyproject.toml.
-DIRECTORY = HERE / "docs" if (HERE / "docs").is_dir() else HERE.parent / "docs"
+DIRECTORY = (HERE / "docs").resolve()  # A link in a clone, and a copy in a wheel.
 CONTENT_TYPES = {
     ".png": "image/png",
     ".svg": "image/svg+xml",

@@ -21,14 +21,10 @@ def test_project_packages_resolve_to_this_tree() -> None:
         assert Path(spec.origin).is_relative_to(ROOT), f"{package} comes from {spec.origin}"
 
 
-def test_every_package_is_listed_in_pyproject() -> None:
-    """The list is manual, and an omission only breaks installs without the source tree."""
-    listed = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["packages"]
-    files = (
-        init_file for package in PACKAGES for init_file in (ROOT / package).rglob("__init__.py")
-    )
-    on_disk = {".".join(init_file.parent.relative_to(ROOT).parts) for init_file in files}
-    assert {name for name in on_disk if not name.startswith("tests")} <= set(listed)
+def test_every_source_directory_is_a_package() -> None:
+    """A wheel omits a directory without `__init__.py`, although a clone can import it."""
+    directories = {(ROOT / module.path).parent for module in modules()}
+    assert [path for path in directories if not (path / "__init__.py").exists()] == []
 
 
 def test_every_service_is_covered_by_the_static_checks() -> None:

@@ -1,0 +1,1 @@
+"""The services that are built on identity, images, volumes, networks and servers."""
