@@ -118,7 +118,10 @@ SERVICES = (
         follows=True,
     ),
     ServiceEntry(
-        "orchestration", "stackd", requires=("compute-api",), version_table="stack_version"
+        "orchestration",
+        "ringstack.services.orchestration",
+        requires=("compute-api",),
+        version_table="stack_version",
     ),
     ServiceEntry(
         "telemetry",

@@ -50,7 +50,7 @@ SOURCES = {
     "database instance": Source("/database", "databased.tables.instance"),
     "database backup": Source("/database", "databased.tables.backup"),
     "database configuration": Source("/database", "databased.tables.configuration"),
-    "stack": Source("/orchestration", "stackd.tables.stack.stack"),
+    "stack": Source("/orchestration", "ringstack.services.orchestration.tables.stack.stack"),
     "alarm": Source("/alarming", "meterd.tables.alarm.alarm"),
     "project": Source("/identity", "authd.tables.project.project", "id"),
     "user": Source("/identity", "authd.tables.user.user", ""),

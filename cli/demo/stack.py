@@ -19,7 +19,7 @@ from cli.demo.server import BOOT_TIMEOUT_S, STEP_TIMEOUT_S, step
 from core.errors import NotFound, Refused, RingstackError
 from core.http.client import Client
 from core.installation import Installation
-from stackd.template.definition import ResolvedTemplate, StackDefinition
+from ringstack.services.orchestration.template.definition import ResolvedTemplate, StackDefinition
 
 SERVERS = (1, 2)
 PSEUDO_PARAMETERS = {"OS::stack_name": "demo", "OS::stack_id": "", "OS::project_id": ""}

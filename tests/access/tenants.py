@@ -27,7 +27,7 @@ from core.shared_format import FormatState
 from meterd.settings import FILE
 from queued.delivery.webhooks import Webhook
 from queued.delivery.worker import DeliveryWorker
-from stackd.messaging import parse_xml
+from ringstack.services.orchestration.messaging import parse_xml
 from tests.support.console_harness import POLL_INTERVAL_S, POLLS_MAX, ConsoleHarness, ConsoleUser
 
 PASSWORD = "correct horse battery"

@@ -16,7 +16,7 @@ from botocore.exceptions import ClientError
 
 from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
-from stackd.resources import amazon_balancer
+from ringstack.services.orchestration.resources import amazon_balancer
 from tests.api.sdk_clients import aws_client
 from tests.support import tool_install
 from tests.support.iam_harness import document_of

@@ -16,9 +16,9 @@ from core.api.query_protocol import QueryFault, fields
 from core.sql import deadline, rows
 from meterd.promql.errors import QueryError
 from meterd.promql.query import parse_query, selector_of
-from stackd.db import stacks
-from stackd.fault import TemplateFault
-from stackd.template.pattern import matches_pattern
+from ringstack.services.orchestration.db import stacks
+from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.template.pattern import matches_pattern
 from tests.support.cost_limit import CostLimit
 from tests.support.databases import recorded_statements
 from tests.support.ec2_client import ec2_client, error_code

@@ -14,7 +14,7 @@ from typing import NamedTuple
 COMMON = """core/ cli/ apid/ authd/ noded/ ring/ objectd/ store/ proxy/
     pyproject.toml requirements/runtime.txt requirements/dev.txt"""
 COMPUTE = "volume/ blockd/ imaged/ networkd/ computed/"
-SERVICES = f"""{COMPUTE} balancerd/ secretd/ ec2d/ guestd/ databased/ sparkd/ metald/ stackd/
+SERVICES = f"""{COMPUTE} balancerd/ secretd/ ec2d/ guestd/ databased/ sparkd/ metald/ ringstack/services/orchestration/
     meterd/ queued/"""
 GUIDES = "docs/guides/ docs/examples/ docs/operations/"
 FIGURES = "docs/reference/conformance"

@@ -13,7 +13,7 @@ from proxy.caller import Identity
 from queued.sns.api import SnsApi
 from queued.sqs.api import SqsApi
 from queued.zaqar.api import ZaqarApi
-from stackd.messaging import DaemonClient
+from ringstack.services.orchestration.messaging import DaemonClient
 from tests.support.queue_engine import QueueRing
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 

@@ -32,16 +32,16 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.schema_upgrade import migrate
-from stackd.app import API, QUERY_API
-from stackd.cloudformation.api import FORM_BYTES_MAX
-from stackd.containers import Containers
-from stackd.db import stacks
-from stackd.engine import converge
-from stackd.messaging import Messaging
-from stackd.migrations import SCHEMA
-from stackd.rules import RULES
-from stackd.service import Service
-from stackd.worker import create_worker
+from ringstack.services.orchestration.app import API, QUERY_API
+from ringstack.services.orchestration.cloudformation.api import FORM_BYTES_MAX
+from ringstack.services.orchestration.containers import Containers
+from ringstack.services.orchestration.db import stacks
+from ringstack.services.orchestration.engine import converge
+from ringstack.services.orchestration.messaging import Messaging
+from ringstack.services.orchestration.migrations import SCHEMA
+from ringstack.services.orchestration.rules import RULES
+from ringstack.services.orchestration.service import Service
+from ringstack.services.orchestration.worker import create_worker
 from tests.support.compute_harness import PROJECTS, ComputeHarness
 from tests.support.identity_harness import Reply
 from tests.support.messaging_port import MessagingPort
@@ -149,7 +149,7 @@ class OrchestrationHarness(ComputeHarness):
         self.apps["/ec2"] = ec2d.app.API.create_app(self.ec2d, signed, "http://cloud.test:5000")
 
     async def roles_of(self, db: Connection, project_id: str, user_id: str) -> frozenset[str]:
-        """Return a user's roles, as `stackd.service.Service` requires."""
+        """Return a user's roles, as `ringstack.services.orchestration.service.Service` requires."""
         del db, project_id
         if user_id in self.users_without_roles:
             return frozenset()

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from cli.demo.stack import PSEUDO_PARAMETERS, format_graph, template
-from stackd.resources.registry import resolve_resource
-from stackd.template.definition import ResolvedTemplate, StackDefinition
+from ringstack.services.orchestration.resources.registry import resolve_resource
+from ringstack.services.orchestration.template.definition import ResolvedTemplate, StackDefinition
 
 
 def test_demo_template_is_valid() -> None:

@@ -18,7 +18,7 @@ from core.sql.migration import config_of
 from imaged.migrations import SCHEMA as IMAGE
 from meterd.migrations import SCHEMA as TELEMETRY
 from networkd.migrations import SCHEMA as NETWORK
-from stackd.migrations import SCHEMA as ORCHESTRATION
+from ringstack.services.orchestration.migrations import SCHEMA as ORCHESTRATION
 
 RowsByTable = dict[str, list[dict[str, Any]]]
 

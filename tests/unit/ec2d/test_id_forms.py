@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from ec2d.mapping import ids
-from stackd.template.hot import load_document
+from ringstack.services.orchestration.template.hot import load_document
 from tests.support.compute_harness import IMAGE
 from tests.support.ec2_client import ec2_client, error_code
 from tests.support.orchestration_harness import OrchestrationHarness

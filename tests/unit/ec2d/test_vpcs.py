@@ -10,7 +10,7 @@ import sqlalchemy as sa
 
 from ec2d import tables
 from ec2d.mapping import ids
-from stackd.db import stacks
+from ringstack.services.orchestration.db import stacks
 from tests.support.ec2_client import error_code
 from tests.support.orchestration_harness import OrchestrationHarness
 

@@ -9,8 +9,8 @@ import pytest
 
 from core.http.client import Reply
 from meterd.alarms import topic_action
-from stackd.fault import TemplateFault
-from stackd.resources.amazon_alarm import MetricAlarm
+from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.resources.amazon_alarm import MetricAlarm
 from tests.support.alarm_definitions import metric_alarm
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import resource, template_of

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from authd.bootstrap import BootstrapPlan, bootstrap
-from stackd.resources.zaqar_transport import stack_owner_of
+from ringstack.services.orchestration.resources.zaqar_transport import stack_owner_of
 from tests.support.compute_harness import PROJECTS
 from tests.support.identity_harness import ADDRESS, basic_catalog, create_app, open_service
 from tests.support.orchestration_harness import OrchestrationHarness

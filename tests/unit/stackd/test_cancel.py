@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from stackd.engine.converge import ConvergePass
+from ringstack.services.orchestration.engine.converge import ConvergePass
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,

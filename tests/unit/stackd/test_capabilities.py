@@ -7,8 +7,12 @@ import json
 from pathlib import Path
 from typing import Any
 
-from stackd.cloudformation.capabilities import IAM, NAME_PROPERTIES, NAMED_IAM
-from stackd.resources.registry import RESOURCE_TYPES
+from ringstack.services.orchestration.cloudformation.capabilities import (
+    IAM,
+    NAME_PROPERTIES,
+    NAMED_IAM,
+)
+from ringstack.services.orchestration.resources.registry import RESOURCE_TYPES
 from tests.support.orchestration_harness import OrchestrationHarness
 
 INSUFFICIENT = "InsufficientCapabilitiesException"

@@ -13,11 +13,11 @@ import pytest
 from core.api.query_protocol import QueryFault, fields, nested
 from core.auth.identity import Identity
 from ec2d.mapping.instance_types import matching_flavor
-from stackd.cloudformation.api import CloudFormation
-from stackd.fault import TemplateFault
-from stackd.template.definition import ResolvedTemplate, StackDefinition
-from stackd.template.hot import load_document
-from stackd.template.resolver import UNKNOWN
+from ringstack.services.orchestration.cloudformation.api import CloudFormation
+from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.template.definition import ResolvedTemplate, StackDefinition
+from ringstack.services.orchestration.template.hot import load_document
+from ringstack.services.orchestration.template.resolver import UNKNOWN
 from tests.support.compute_harness import IMAGE, PROJECTS
 from tests.support.orchestration_harness import OrchestrationHarness, store_template
 from tests.unit.stackd.signed_requests import send_signed

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from core.api.route import PUBLIC
-from stackd.resources.registry import RESOURCE_TYPES
+from ringstack.services.orchestration.resources.registry import RESOURCE_TYPES
 from tests.support.orchestration_harness import OrchestrationHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-orchestration.md"

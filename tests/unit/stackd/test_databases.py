@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 import databased.app
-from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, REPLACE
-from stackd.resources.trove import Instance
+from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.resources.base import IN_PLACE, REPLACE
+from ringstack.services.orchestration.resources.trove import Instance
 from tests.support.fake_database import healthy_report
 from tests.support.guest_harness import NETWORK, PROJECTS, GuestHarness
 from tests.support.orchestration_harness import (

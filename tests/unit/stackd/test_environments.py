@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from stackd.fault import TemplateFault
-from stackd.template.definition import build_definition
+from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.template.definition import build_definition
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
     OrchestrationHarness,

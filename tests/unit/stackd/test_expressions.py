@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from stackd.fault import TemplateFault
-from stackd.template.yaql_client import PROCESS, YaqlEvaluator
+from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.template.yaql_client import PROCESS, YaqlEvaluator
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,

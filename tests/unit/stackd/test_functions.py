@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from stackd.fault import TemplateFault
-from stackd.template.definition import ResolvedTemplate, StackDefinition
-from stackd.template.resolver import UNKNOWN
-from stackd.template.yaql_client import YaqlEvaluator
+from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.template.definition import ResolvedTemplate, StackDefinition
+from ringstack.services.orchestration.template.resolver import UNKNOWN
+from ringstack.services.orchestration.template.yaql_client import YaqlEvaluator
 
 CASES = json.loads(Path(__file__).with_name("functions.json").read_text())
 

@@ -7,11 +7,11 @@ import json
 import re
 from typing import Any
 
-from stackd.amazon_names import aws_pseudo_parameters
-from stackd.cloudformation import functions as amazon_functions
-from stackd.db import stacks
-from stackd.template import functions
-from stackd.template.hot import load_document
+from ringstack.services.orchestration.amazon_names import aws_pseudo_parameters
+from ringstack.services.orchestration.cloudformation import functions as amazon_functions
+from ringstack.services.orchestration.db import stacks
+from ringstack.services.orchestration.template import functions
+from ringstack.services.orchestration.template.hot import load_document
 from tests.support.compute_harness import PROJECTS
 from tests.support.orchestration_harness import OrchestrationHarness
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from stackd.fault import TemplateFault
-from stackd.template.hot import load_document
+from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.template.hot import load_document
 from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
 
 

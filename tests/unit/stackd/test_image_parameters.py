@@ -7,8 +7,12 @@ from typing import Any
 
 import pytest
 
-from stackd.fault import TemplateFault
-from stackd.template.image_parameters import images_by_name, lookup, substitute
+from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.template.image_parameters import (
+    images_by_name,
+    lookup,
+    substitute,
+)
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import OrchestrationHarness
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from stackd.engine import converge
+from ringstack.services.orchestration.engine import converge
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
@@ -39,7 +39,9 @@ def test_dependency_chain_does_not_need_one_pass_per_link(
     harness: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # On a slow machine, the time slice would end a pass early.
-    monkeypatch.setattr("stackd.engine.reconcile_pass.TIME_SLICE_US", 3600 * 10**6)
+    monkeypatch.setattr(
+        "ringstack.services.orchestration.engine.reconcile_pass.TIME_SLICE_US", 3600 * 10**6
+    )
     harness.stack("POST", "/stacks", {"stack_name": "one", "template": dependency_chain("a")})
     assert count_passes(harness) <= 2
     for method, path, body in (

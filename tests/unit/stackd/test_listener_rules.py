@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from stackd.fault import TemplateFault
-from stackd.resources.listener_rules import l7_action, l7_rules
-from stackd.resources.registry import RESOURCE_TYPES, is_same_type
+from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.resources.listener_rules import l7_action, l7_rules
+from ringstack.services.orchestration.resources.registry import RESOURCE_TYPES, is_same_type
 from tests.support.orchestration_harness import OrchestrationHarness
 
 ELB = "AWS::ElasticLoadBalancingV2::"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from core.sql import rows
-from stackd.db import stacks
-from stackd.purge import RETENTION_US, purge_deleted
+from ringstack.services.orchestration.db import stacks
+from ringstack.services.orchestration.purge import RETENTION_US, purge_deleted
 from tests.support.databases import recorded_statements
 from tests.support.orchestration_harness import (
     OrchestrationHarness,

@@ -21,8 +21,8 @@ from balancerd.fakehost import FakeHost
 from core.auth.policy import Policy
 from core.sql.schema_upgrade import migrate
 from networkd.balancer_api import BalancerPortAPI
+from ringstack.services.orchestration.resources.octavia import BASE
 from secretd.secret_api import SecretAPI
-from stackd.resources.octavia import BASE
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
@@ -153,7 +153,7 @@ def test_binary_secret_is_not_leaked_by_a_failed_transaction(
 ) -> None:
     secret = resource("OS::Barbican::Secret", payload="AP8=", payload_content_encoding="base64")
     with monkeypatch.context() as patch:
-        patch.setattr("stackd.engine.resource_updater.ROWS_MAX", 0)
+        patch.setattr("ringstack.services.orchestration.engine.resource_updater.ROWS_MAX", 0)
         assert harness.create(template_of(secret=secret))["stack_status"] == "CREATE_FAILED"
     assert call_service(harness, "GET", "/key-manager/v1/secrets")["secrets"] == []
     completed_ids(harness, harness.change(template_of(secret=secret)))

@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from stackd.template.masking import HIDDEN, masked
+from ringstack.services.orchestration.template.masking import HIDDEN, masked
 
 SECRET = re.compile(r"rsw1\.[\w=-]+")
 SIGNAL_URL = "http://169.254.169.254/signal/x/rsw1.c2VjcmV0"

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from core.sql import rows
-from stackd.db import stacks
+from ringstack.services.orchestration.db import stacks
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from stackd.template.hot import load_document
-from stackd.validation import nested
+from ringstack.services.orchestration.template.hot import load_document
+from ringstack.services.orchestration.validation import nested
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,

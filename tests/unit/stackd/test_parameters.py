@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from stackd.fault import TemplateFault
-from stackd.template.definition import ResolvedTemplate, StackDefinition
-from stackd.template.environment import Environment
-from stackd.template.languages import parse_template
-from stackd.template.parameters import check_declarations, convert_value
+from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.template.definition import ResolvedTemplate, StackDefinition
+from ringstack.services.orchestration.template.environment import Environment
+from ringstack.services.orchestration.template.languages import parse_template
+from ringstack.services.orchestration.template.parameters import check_declarations, convert_value
 from tests.support.cost_limit import CostLimit
 
 HOT = {"heat_template_version": "2018-08-31"}

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from stackd.resources import heat
+from ringstack.services.orchestration.resources import heat
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,

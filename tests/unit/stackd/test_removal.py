@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from core.sql import rows
-from stackd.db.stacks import RESOURCES
-from stackd.engine.converge import ConvergePass
+from ringstack.services.orchestration.db.stacks import RESOURCES
+from ringstack.services.orchestration.engine.converge import ConvergePass
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,

@@ -8,7 +8,7 @@ import pytest
 
 from core.json_types import JsonObject
 from core.sql import rows
-from stackd.db import stacks
+from ringstack.services.orchestration.db import stacks
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,

@@ -10,10 +10,10 @@ import pytest
 
 from authd.credential.access_keys import get_key_holder
 from core.sql import rows
-from stackd.db.stacks import RESOURCES
-from stackd.fault import TemplateFault
-from stackd.resources.registry import RESOURCE_TYPES
-from stackd.template.resolver import UNKNOWN
+from ringstack.services.orchestration.db.stacks import RESOURCES
+from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.resources.registry import RESOURCE_TYPES
+from ringstack.services.orchestration.template.resolver import UNKNOWN
 from tests.support.compute_harness import NETWORK, PROJECTS
 from tests.support.orchestration_harness import (
     OrchestrationHarness,

@@ -5,9 +5,9 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-from stackd.resources.registry import RESOURCE_TYPES
-from stackd.template.definition import CONSOLE_URLS
-from stackd.template.user_data import as_script
+from ringstack.services.orchestration.resources.registry import RESOURCE_TYPES
+from ringstack.services.orchestration.template.definition import CONSOLE_URLS
+from ringstack.services.orchestration.template.user_data import as_script
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,

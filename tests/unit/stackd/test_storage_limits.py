@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from stackd import quota
+from ringstack.services.orchestration import quota
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from stackd.fault import TemplateFault
-from stackd.template.definition import ResolvedTemplate, StackDefinition
-from stackd.template.environment import Environment
-from stackd.template.structure import LARGE_RESOURCES
+from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.template.definition import ResolvedTemplate, StackDefinition
+from ringstack.services.orchestration.template.environment import Environment
+from ringstack.services.orchestration.template.structure import LARGE_RESOURCES
 from tests.support.orchestration_harness import resource, template_of
 
 VALUE = "OS::Heat::Value"

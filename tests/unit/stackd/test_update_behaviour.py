@@ -8,9 +8,13 @@ from typing import Any
 
 import pytest
 
-from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED
-from stackd.resources.references import COLLECTIONS
-from stackd.resources.registry import EXTERNAL, RESOURCE_TYPES, is_same_type
+from ringstack.services.orchestration.resources.base import IN_PLACE, REPLACE, UNSUPPORTED
+from ringstack.services.orchestration.resources.references import COLLECTIONS
+from ringstack.services.orchestration.resources.registry import (
+    EXTERNAL,
+    RESOURCE_TYPES,
+    is_same_type,
+)
 from tests.support.compute_harness import IMAGE, NETWORK
 from tests.support.orchestration_harness import (
     OrchestrationHarness,

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from stackd.resources import unsupported
-from stackd.resources.registry import RESOURCE_TYPES
+from ringstack.services.orchestration.resources import unsupported
+from ringstack.services.orchestration.resources.registry import RESOURCE_TYPES
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
