@@ -125,7 +125,7 @@ SERVICES = (
     ),
     ServiceEntry(
         "telemetry",
-        "meterd",
+        "ringstack.services.telemetry",
         requires=("compute-api",),
         daemon="meterd",
         version_table="meter_version",

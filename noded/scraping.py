@@ -27,7 +27,7 @@ from core.observability.metric_catalog import Sample
 from core.observability.metrics import Exposition, Metrics
 from core.rpc.service_client import ServiceLink
 from core.runtime.daemon_state import DaemonState
-from meterd.prometheus.scrape import Scrape, ScrapedSample, parse_exposition
+from ringstack.services.telemetry.prometheus.scrape import Scrape, ScrapedSample, parse_exposition
 
 log = logging.getLogger("ringstack.noded")
 

@@ -51,7 +51,7 @@ SOURCES = {
     "database backup": Source("/database", "databased.tables.backup"),
     "database configuration": Source("/database", "databased.tables.configuration"),
     "stack": Source("/orchestration", "ringstack.services.orchestration.tables.stack.stack"),
-    "alarm": Source("/alarming", "meterd.tables.alarm.alarm"),
+    "alarm": Source("/alarming", "ringstack.services.telemetry.tables.alarm.alarm"),
     "project": Source("/identity", "authd.tables.project.project", "id"),
     "user": Source("/identity", "authd.tables.user.user", ""),
     "group": Source("/identity", "authd.tables.group.group", ""),
@@ -60,7 +60,7 @@ SOURCES = {
 # Usage records outlive their resources. These are their kinds, by the kind of a reference.
 USAGE_KINDS = {kind: kind for kind in ("server", "volume", "snapshot", "image")}
 USAGE_KINDS["floating IP"] = "floating_ip"
-USAGE = Source("/metric", "meterd.tables.usage.usage")
+USAGE = Source("/metric", "ringstack.services.telemetry.tables.usage.usage")
 
 
 async def find_names(

@@ -19,11 +19,11 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.settings.smtp import SmtpSettings
 from core.timestamps import format_with_offset
-from meterd import mailer
-from meterd.collection.chain import Chain, Finding
-from meterd.metrics.times import parse_timestamp
-from meterd.settings import FILE, dump_settings, load
-from meterd.store.batches import RingBatches
+from ringstack.services.telemetry import mailer
+from ringstack.services.telemetry.collection.chain import Chain, Finding
+from ringstack.services.telemetry.metrics.times import parse_timestamp
+from ringstack.services.telemetry.settings import FILE, dump_settings, load
+from ringstack.services.telemetry.store.batches import RingBatches
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 

@@ -27,7 +27,7 @@ from cli.options import credentials_option
 from core.errors import NotFound, Refused
 from core.installation import Installation
 from core.limits import MIB
-from meterd.accounting.focus import GIB, focus_row, quantity_of
+from ringstack.services.telemetry.accounting.focus import GIB, focus_row, quantity_of
 
 COLUMNS = (
     *("project_id", "project_name", "kind", "id", "name", "product", "quantity", "start", "end"),

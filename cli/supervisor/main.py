@@ -389,7 +389,15 @@ def control_plane_specs(installation: Installation) -> list[DaemonSpec]:
     spec = partial(DaemonSpec, low_memory=True, database=config.database)
     if runs_apis:
         specs.append(spec("apid", 1, ("apid.main", "--data", data), listens="api", stop_order=1))
-        specs.append(spec("meterd", 1, ("meterd.main", "--data", data), late=True, stop_order=2))
+        specs.append(
+            spec(
+                "meterd",
+                1,
+                ("ringstack.services.telemetry.main", "--data", data),
+                late=True,
+                stop_order=2,
+            )
+        )
     specs.append(spec("noded", 1, ("noded.main", "--data", data), listens="metrics", late=True))
     return _enabled(specs, config.without)
 

@@ -39,9 +39,9 @@ from core.rpc.service_server import ServiceCalls
 from core.service.context import ServiceContext
 from core.sql.database import Database
 from imaged.content import Hasher
-from meterd.contract import Measures
-from meterd.local_measures import LocalMeasures
-from meterd.points import MemoryPoints
+from ringstack.services.telemetry.contract import Measures
+from ringstack.services.telemetry.local_measures import LocalMeasures
+from ringstack.services.telemetry.points import MemoryPoints
 from sim.env import SimEnv, T
 from sim.plane.ledger import MARK_BLOCK
 from sim.plane.remote import (

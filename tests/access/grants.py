@@ -31,10 +31,10 @@ from core.sql import rows
 from core.timestamps import format_seconds
 from ec2d import instance_metadata
 from ec2d.tables import record
-from meterd.alarms import alarms, notifier
-from meterd.alarms.evaluation import Decision
-from meterd.service import Service as MeterService
-from meterd.tables.alarm import alarm_job
+from ringstack.services.telemetry.alarms import alarms, notifier
+from ringstack.services.telemetry.alarms.evaluation import Decision
+from ringstack.services.telemetry.service import Service as MeterService
+from ringstack.services.telemetry.tables.alarm import alarm_job
 from sparkd import roles
 from sparkd.tables import job_run
 from tests.access.tenants import PASSWORD, Tenants

@@ -10,7 +10,7 @@ import pytest
 
 from core.api.server import ApiServer
 from core.sql import rows
-from meterd import tables
+from ringstack.services.telemetry import tables
 from tests.support import tool_install
 from tests.support.gnocchi_harness import GnocchiHarness, gabbi
 from tests.support.telemetry_harness import TelemetryHarness

@@ -14,16 +14,16 @@ from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.fair_lock import REQUESTER
 from core.limits import FRAME_BYTES_MAX
 from core.rpc.link import Link
-from meterd import wire
-from meterd.aggregates.offload import CancelCheck, run_cancellable
-from meterd.calculations import CALCULATIONS
-from meterd.contract import CONCURRENT_CALCULATIONS, Incoming, Measures
-from meterd.daemon_measures import PER_PROJECT_MAX, DaemonMeasures
-from meterd.local_measures import InProcessMeasures, LocalMeasures
-from meterd.points import MemoryPoints, Points
-from meterd.rpc import RpcServer
-from meterd.store.batches import RingBatches
-from meterd.store.points import RingPoints
+from ringstack.services.telemetry import wire
+from ringstack.services.telemetry.aggregates.offload import CancelCheck, run_cancellable
+from ringstack.services.telemetry.calculations import CALCULATIONS
+from ringstack.services.telemetry.contract import CONCURRENT_CALCULATIONS, Incoming, Measures
+from ringstack.services.telemetry.daemon_measures import PER_PROJECT_MAX, DaemonMeasures
+from ringstack.services.telemetry.local_measures import InProcessMeasures, LocalMeasures
+from ringstack.services.telemetry.points import MemoryPoints, Points
+from ringstack.services.telemetry.rpc import RpcServer
+from ringstack.services.telemetry.store.batches import RingBatches
+from ringstack.services.telemetry.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
 from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
@@ -121,7 +121,7 @@ def test_oversized_request_is_rejected_before_sending() -> None:
 
 
 def test_missing_daemon_raises_unavailable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("meterd.daemon_measures.CONNECT_S", 0.01)
+    monkeypatch.setattr("ringstack.services.telemetry.daemon_measures.CONNECT_S", 0.01)
 
     async def work() -> None:
         measures = DaemonMeasures(FakeClockEnv(), f"unix:{tmp_path}/none.sock", KEY)

@@ -12,9 +12,9 @@ import numpy as np
 import pytest
 
 from core.errors import Refused
-from meterd.contract import Incoming
-from meterd.points import MemoryPoints, Points
-from meterd.store.points import RingPoints
+from ringstack.services.telemetry.contract import Incoming
+from ringstack.services.telemetry.points import MemoryPoints, Points
+from ringstack.services.telemetry.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
 from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES, LocalCluster

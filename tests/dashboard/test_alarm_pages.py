@@ -12,10 +12,14 @@ from lxml import html
 from core.telemetry.alarm_query import UUID
 from core.telemetry.alarm_text import sentence
 from dashboard.pages.telemetry.alarm_metrics import METRICS, Target, choice_of, rule_for
-from meterd.alarms.evaluator import Evaluator
-from meterd.collection.pollsters import Pollsters
-from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
-from meterd.service import Service
+from ringstack.services.telemetry.alarms.evaluator import Evaluator
+from ringstack.services.telemetry.collection.pollsters import Pollsters
+from ringstack.services.telemetry.collection.resource_registry import (
+    MeteredResource,
+    ResourceRegistry,
+    ResourceSample,
+)
+from ringstack.services.telemetry.service import Service
 from tests.dashboard.api_setup import create_server, store_measures
 from tests.dashboard.console_client import LoadedPage
 from tests.support.alarm_definitions import METRIC, threshold

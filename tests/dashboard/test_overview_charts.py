@@ -17,9 +17,9 @@ from core.errors import Unavailable
 from core.observability.metrics import Metrics
 from dashboard.overview import resource_summaries, summary
 from dashboard.pages.telemetry.request_series import quantile
-from meterd.collection.requests import RequestCounter
-from meterd.local_measures import LocalMeasures
-from meterd.prometheus.scrape import Scrape, ScrapedSample, parse_exposition
+from ringstack.services.telemetry.collection.requests import RequestCounter
+from ringstack.services.telemetry.local_measures import LocalMeasures
+from ringstack.services.telemetry.prometheus.scrape import Scrape, ScrapedSample, parse_exposition
 from tests.dashboard.console_client import LoadedPage
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 

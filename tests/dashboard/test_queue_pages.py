@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from dashboard.pages.messaging import client
-from meterd.collection.pollsters import Pollsters
-from meterd.service import Service as Telemetry
+from ringstack.services.telemetry.collection.pollsters import Pollsters
+from ringstack.services.telemetry.service import Service as Telemetry
 from tests.dashboard.api_setup import api_context
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 

@@ -15,7 +15,7 @@ from core.auth.policy import Policy
 from core.auth.service_token import SERVICE
 from core.http.client import Reply
 from core.telemetry.traffic import Report
-from meterd.collection.requests import RequestCounter
+from ringstack.services.telemetry.collection.requests import RequestCounter
 from tests.dashboard.api_setup import COMPUTE, VOLUME, create_server, store_measures
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 

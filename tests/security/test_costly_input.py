@@ -14,11 +14,11 @@ from core import fair_scheduler
 from core.api.body import VALUES_MAX, decode_json
 from core.api.query_protocol import QueryFault, fields
 from core.sql import deadline, rows
-from meterd.promql.errors import QueryError
-from meterd.promql.query import parse_query, selector_of
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.template.pattern import matches_pattern
+from ringstack.services.telemetry.promql.errors import QueryError
+from ringstack.services.telemetry.promql.query import parse_query, selector_of
 from tests.support.cost_limit import CostLimit
 from tests.support.databases import recorded_statements
 from tests.support.ec2_client import ec2_client, error_code

@@ -10,8 +10,12 @@ from typing import Any
 
 import pytest
 
-from meterd.collection.pollsters import Pollsters
-from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
+from ringstack.services.telemetry.collection.pollsters import Pollsters
+from ringstack.services.telemetry.collection.resource_registry import (
+    MeteredResource,
+    ResourceRegistry,
+    ResourceSample,
+)
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import TelemetryHarness
 

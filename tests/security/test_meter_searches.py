@@ -12,7 +12,7 @@ import pytest
 
 from core.errors import Unavailable
 from core.fair_lock import REQUESTER
-from meterd.query_runner import SearchLimiter
+from ringstack.services.telemetry.query_runner import SearchLimiter
 from tests.support.telemetry_harness import TelemetryHarness
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from meterd.metrics.app import routes_of
+from ringstack.services.telemetry.metrics.app import routes_of
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import TelemetryHarness
 

@@ -15,7 +15,7 @@ COMMON = """core/ cli/ apid/ authd/ noded/ ring/ objectd/ store/ proxy/
     pyproject.toml requirements/runtime.txt requirements/dev.txt"""
 COMPUTE = "volume/ blockd/ imaged/ networkd/ computed/"
 SERVICES = f"""{COMPUTE} balancerd/ secretd/ ec2d/ guestd/ databased/ sparkd/ metald/ ringstack/services/orchestration/
-    meterd/ queued/"""
+    ringstack/services/telemetry/ queued/"""
 GUIDES = "docs/guides/ docs/examples/ docs/operations/"
 FIGURES = "docs/reference/conformance"
 # The `cost` fixture gives a test a long variant.
@@ -79,7 +79,7 @@ SUITES = {
         "Managed PostgreSQL, MariaDB and Spark work with the real engines",
         """api/test_trove* api/test_database_* system/test_database_* system/test_engine_*
         system/test_managed_guest* system/test_spark* unit/databased/* unit/sparkd/*""",
-        f"{COMPUTE} guestd/ databased/ sparkd/ meterd/ sim/ {GUIDES} {FIGURES}",
+        f"{COMPUTE} guestd/ databased/ sparkd/ ringstack/services/telemetry/ sim/ {GUIDES} {FIGURES}",
     ),
     "bare-metal": Suite(
         "Emulated machines are deployed and cleaned, also after faults",
@@ -114,7 +114,7 @@ SUITES = {
     "fuzz": Suite(
         "Hostile or damaged bytes crash no parser",
         "fuzz/*",
-        "volume/ blockd/ imaged/ queued/ meterd/ sim/",
+        "volume/ blockd/ imaged/ queued/ ringstack/services/telemetry/ sim/",
     ),
     "performance": Suite(
         "One project cannot stall another, and the benchmarks run",

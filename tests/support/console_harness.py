@@ -43,9 +43,9 @@ from dashboard.cookies import cookie_name_for
 from dashboard.login_links import LoginLinks
 from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.request_context import Reply as ApiReply
-from meterd.contract import Measures
-from meterd.local_measures import LocalMeasures
-from meterd.points import MemoryPoints
+from ringstack.services.telemetry.contract import Measures
+from ringstack.services.telemetry.local_measures import LocalMeasures
+from ringstack.services.telemetry.points import MemoryPoints
 from sim.plane.remote import FakeAgents, FakeChunks, FakeExports, FakeNodes
 from sim.plane.sim_cloud import SilentLog
 from store.contract import Store

@@ -22,13 +22,13 @@ from core.auth.identity import Identity
 from core.auth.policy import Policy
 from core.http.server import Request
 from core.sql.schema_upgrade import migrate
-from meterd.local_measures import LocalMeasures
-from meterd.metrics.app import API
-from meterd.metrics.defaults import insert_defaults
-from meterd.metrics.rules import RULES
-from meterd.migrations import SCHEMA
-from meterd.points import MemoryPoints
-from meterd.service import Service
+from ringstack.services.telemetry.local_measures import LocalMeasures
+from ringstack.services.telemetry.metrics.app import API
+from ringstack.services.telemetry.metrics.defaults import insert_defaults
+from ringstack.services.telemetry.metrics.rules import RULES
+from ringstack.services.telemetry.migrations import SCHEMA
+from ringstack.services.telemetry.points import MemoryPoints
+from ringstack.services.telemetry.service import Service
 from tests.support.databases import open_database
 from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
 from tests.support.task_cleanup import cancel_tasks_and_close

@@ -17,23 +17,26 @@ from computed.agent.outbox import Outbox
 from core.auth.policy import Policy
 from core.sql import rows
 from core.sql.schema_upgrade import migrate
-from meterd.accounting.record import UsageRecorder
-from meterd.alarms import app as alarms
-from meterd.alarms import events
-from meterd.alarms.evaluator import Evaluator
-from meterd.alarms.rules import RULES as ALARM_RULES
-from meterd.app import DEFINITION
-from meterd.collection.object_usage import get_account_usage, list_bucket_names
-from meterd.local_measures import LocalMeasures
-from meterd.metrics import rules as metric_rules
-from meterd.metrics.defaults import insert_defaults
-from meterd.migrations import SCHEMA
-from meterd.points import MemoryPoints
-from meterd.prometheus import app as prometheus
-from meterd.prometheus.rules import RULES as SERIES_RULES
-from meterd.service import Service
-from meterd.settings import FILE
-from meterd.tables import alarm
+from ringstack.services.telemetry.accounting.record import UsageRecorder
+from ringstack.services.telemetry.alarms import app as alarms
+from ringstack.services.telemetry.alarms import events
+from ringstack.services.telemetry.alarms.evaluator import Evaluator
+from ringstack.services.telemetry.alarms.rules import RULES as ALARM_RULES
+from ringstack.services.telemetry.app import DEFINITION
+from ringstack.services.telemetry.collection.object_usage import (
+    get_account_usage,
+    list_bucket_names,
+)
+from ringstack.services.telemetry.local_measures import LocalMeasures
+from ringstack.services.telemetry.metrics import rules as metric_rules
+from ringstack.services.telemetry.metrics.defaults import insert_defaults
+from ringstack.services.telemetry.migrations import SCHEMA
+from ringstack.services.telemetry.points import MemoryPoints
+from ringstack.services.telemetry.prometheus import app as prometheus
+from ringstack.services.telemetry.prometheus.rules import RULES as SERIES_RULES
+from ringstack.services.telemetry.service import Service
+from ringstack.services.telemetry.settings import FILE
+from ringstack.services.telemetry.tables import alarm
 from tests.model.memory_store import MemoryStore
 from tests.support.compute_harness import PROJECTS, InProcessLink
 from tests.support.identity_harness import Reply

@@ -11,8 +11,8 @@ from core.errors import RingstackError
 from core.http.message import Request, Response
 from core.rpc.service_server import CALLER
 from core.sql import rows
-from meterd import tables
-from meterd.contract import Incoming
+from ringstack.services.telemetry import tables
+from ringstack.services.telemetry.contract import Incoming
 from tests.support.alarm_definitions import METRIC
 from tests.support.telemetry_harness import TelemetryHarness
 

@@ -11,9 +11,9 @@ from cli.api_client import OpenStack
 from core.errors import Unavailable
 from core.installation import Installation
 from core.real import RealEnv
-from meterd.contract import Incoming
-from meterd.daemon_measures import DaemonMeasures
-from meterd.store.points import RingPoints
+from ringstack.services.telemetry.contract import Incoming
+from ringstack.services.telemetry.daemon_measures import DaemonMeasures
+from ringstack.services.telemetry.store.points import RingPoints
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from tests.support.running_cloud import RunningCloud, kill

@@ -19,9 +19,9 @@ IMPURE |= {"tempfile", "shutil", "selectors", "signal", "multiprocessing", "uvlo
 TYPES_ONLY = {
     "sim/faults.py": {"random"},
     "sim/plane/faults.py": {"random"},
-    "meterd/metrics/validators.py": {"uuid"},
+    "ringstack/services/telemetry/metrics/validators.py": {"uuid"},
     # These UUIDs are derived from a name, not random.
-    "meterd/metrics/resource_id.py": {"uuid"},
+    "ringstack/services/telemetry/metrics/resource_id.py": {"uuid"},
 }
 
 # Protocols, plain types and constants that pure modules may import.
@@ -45,7 +45,7 @@ ALLOWED_VALUES = {
     "core.sql.table.Partial",
     "core.sql.table.R",
     "imaged.tables.image.image",  # A table definition, for building conditions.
-    "meterd.metrics.reading.MeasuresQuery",
+    "ringstack.services.telemetry.metrics.reading.MeasuresQuery",
     "objectd.index.interface.BAD_ROW",
     "objectd.index.interface.Index",
     "proxy.large_objects.DYNAMIC_SEGMENTS_MAX",
@@ -71,9 +71,9 @@ ALLOWED_VALUES = {
 # Modules that contain only such values and protocols.
 PLAIN_MODULES = {
     "computed.contract",
-    "meterd.alarms.definition",  # Validated user input.
-    "meterd.contract",
-    "meterd.points",
+    "ringstack.services.telemetry.alarms.definition",  # Validated user input.
+    "ringstack.services.telemetry.contract",
+    "ringstack.services.telemetry.points",
 }
 
 ENV_ONLY_IMPORTS = {

@@ -21,13 +21,13 @@ def check_file(name: str, content: bytes) -> None:
         elif name == CERTIFICATE:
             _check_certificate(content)
         elif name == "policy/metering.yaml":
-            from meterd import settings as metering
+            from ringstack.services.telemetry import settings as metering
 
             if len(content) > metering.BYTES_MAX:
                 raise Refused("BadSettings", f"the file exceeds {metering.BYTES_MAX} bytes")
             metering.parse_settings(content.decode())
         elif name == "policy/prices.yaml":
-            from meterd.accounting.prices import parse_prices
+            from ringstack.services.telemetry.accounting.prices import parse_prices
 
             if content:
                 parse_prices(content.decode())

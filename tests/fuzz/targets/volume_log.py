@@ -18,11 +18,11 @@ import msgspec
 import xxhash
 
 from core.errors import Corrupt, Unavailable
-from meterd.store import entry as points
-from meterd.store import manifest
 from proxy.encryption.master_keys import FixedMasterKeys
 from queued.engine import records as queues
 from queued.storage.codec import Codec
+from ringstack.services.telemetry.store import entry as points
+from ringstack.services.telemetry.store import manifest
 from sim.env import SimEnv
 from sim.loop import SimLoop
 from volume import checkpoint, entry, state

@@ -15,8 +15,8 @@ from blockd.api.listing import OBJECT_FILTERS
 from core.auth.identity import Identity
 from core.sql.table import ROW_TYPES
 from imaged.attributes import WRITABLE
-from meterd.accounting import billable_resources
-from meterd.alarms import event_types
+from ringstack.services.telemetry.accounting import billable_resources
+from ringstack.services.telemetry.alarms import event_types
 from sim.chaos.control_plane import OBSERVED_COLUMNS
 from tests.tidy.source import ROOT
 

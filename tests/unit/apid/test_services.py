@@ -13,7 +13,7 @@ from apid.operate.slow_requests import OPERATION_LABELS
 from apid.services import SERVICES, ServiceEntry, enabled_services
 from blockd.agent import wire as block_wire
 from core.errors import Conflict, Refused
-from meterd import wire as meter_wire
+from ringstack.services.telemetry import wire as meter_wire
 from tests.support.compute_harness import ComputeHarness
 
 ENTRIES = {entry.name: entry for entry in SERVICES}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bench.metering import statistics_of
 from computed.agent.readings import CpuSample, device_readings, server_readings
-from meterd.collection.meters import SERVER_METERS, names_of
+from ringstack.services.telemetry.collection.meters import SERVER_METERS, names_of
 
 # These come from the flavor, not from the host.
 FLAVOR_METERS = {"disk.root.size", "disk.ephemeral.size"}

@@ -17,7 +17,6 @@ from alembic import command
 from click.testing import CliRunner
 
 import imaged.migrations
-import meterd.migrations
 from cli.main import main
 from cli.upgrade import first_start
 from cli.upgrade.first_start import upgrade_node
@@ -30,12 +29,13 @@ from core.installation import CONFIG, Installation
 from core.shared_format import FormatState, Release
 from core.sql.migration import config_of
 from noded import primary
+from ringstack.services.telemetry import migrations as telemetry_migrations
 from tests.support.databases import open_database
 from tests.support.local_cluster import ring_of
 from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, create_primary
 
 OLD_REVISIONS = ("0003", "0001")
-HEADS = (imaged.migrations.HEAD, meterd.migrations.HEAD)
+HEADS = (imaged.migrations.HEAD, telemetry_migrations.HEAD)
 NEWEST_FORMATS = FormatState(installed_release(), SHARED_FORMAT_MAX, SHARED_FORMAT_MAX)
 MESSAGE_COUNT = 7  # The progress messages of an upgrade with two migrations and an activation.
 
@@ -64,7 +64,9 @@ def template(tmp_path_factory: pytest.TempPathFactory) -> Path:
                 lambda c: command.upgrade(config_of(c, imaged.migrations.SCHEMA), OLD_REVISIONS[0])
             )
             await db.run_sync(
-                lambda c: command.upgrade(config_of(c, meterd.migrations.SCHEMA), OLD_REVISIONS[1])
+                lambda c: command.upgrade(
+                    config_of(c, telemetry_migrations.SCHEMA), OLD_REVISIONS[1]
+                )
             )
         await database.close()
 

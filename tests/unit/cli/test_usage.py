@@ -8,7 +8,7 @@ import pytest
 
 from cli.services.usage import parse_month, row_of, write_csv
 from core.errors import Refused
-from meterd.accounting.focus import focus_row
+from ringstack.services.telemetry.accounting.focus import focus_row
 
 ITEM: dict[str, Any] = {
     "kind": "image",

@@ -28,8 +28,8 @@ DEVICE = DeviceIdentity(3, "d3", "installation", 10, 7)
 VERSION_CONSTANTS = (
     "blockd.backup.manifest:FORMAT",
     "blockd.agent.spool:MAGIC",
-    "meterd.store.block:MAGIC",
-    "meterd.store.entry:MAGIC",
+    "ringstack.services.telemetry.store.block:MAGIC",
+    "ringstack.services.telemetry.store.entry:MAGIC",
     "objectd.log.hints:VERSION",
     "objectd.index.interface:FORMAT",
     "objectd.log.record:VERSION",

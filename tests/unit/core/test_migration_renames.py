@@ -16,9 +16,9 @@ from computed.migrations import SCHEMA as COMPUTE
 from core.sql.database import Database, Schema
 from core.sql.migration import config_of
 from imaged.migrations import SCHEMA as IMAGE
-from meterd.migrations import SCHEMA as TELEMETRY
 from networkd.migrations import SCHEMA as NETWORK
 from ringstack.services.orchestration.migrations import SCHEMA as ORCHESTRATION
+from ringstack.services.telemetry.migrations import SCHEMA as TELEMETRY
 
 RowsByTable = dict[str, list[dict[str, Any]]]
 

@@ -14,9 +14,9 @@ from core.timestamps import SECOND_US, format_microseconds, format_naive, format
 from databased import tables
 from databased.datastores import GIB
 from databased.lifecycle.history import fair_limit
-from meterd.accounting.billable_resources import billable_resources
 from networkd.tables.router import floatingip
 from networkd.tables.security_group import security_group_rule
+from ringstack.services.telemetry.accounting.billable_resources import billable_resources
 from tests.support.database_lifecycle import LifecycleHarness
 from tests.support.guest_harness import PROJECTS
 

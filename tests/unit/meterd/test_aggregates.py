@@ -13,14 +13,19 @@ import numpy as np
 import pytest
 
 from core.errors import Refused
-from meterd.aggregates import operations as worked_out
-from meterd.aggregates.buckets import METHODS, aggregate_series
-from meterd.aggregates.grid import build_grid, trim_to_overlap
-from meterd.aggregates.operations import Grid, Unaggregable, evaluate
-from meterd.aggregates.reading import VALUES_MAX, ReadRequest, Window, aggregate_metrics
-from meterd.contract import Incoming
-from meterd.metrics import archive_policy, operations
-from meterd.points import MemoryPoints, Series
+from ringstack.services.telemetry.aggregates import operations as worked_out
+from ringstack.services.telemetry.aggregates.buckets import METHODS, aggregate_series
+from ringstack.services.telemetry.aggregates.grid import build_grid, trim_to_overlap
+from ringstack.services.telemetry.aggregates.operations import Grid, Unaggregable, evaluate
+from ringstack.services.telemetry.aggregates.reading import (
+    VALUES_MAX,
+    ReadRequest,
+    Window,
+    aggregate_metrics,
+)
+from ringstack.services.telemetry.contract import Incoming
+from ringstack.services.telemetry.metrics import archive_policy, operations
+from ringstack.services.telemetry.points import MemoryPoints, Series
 
 RESULTS = json.loads(Path(__file__).with_name("gnocchi_results.json").read_text())
 KEYS = [["a", "mean"], ["b", "mean"], ["c", "max"]]

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from core.api.route import OWN, PUBLIC
-from meterd.alarms.app import routes_of
+from ringstack.services.telemetry.alarms.app import routes_of
 from tests.support.telemetry_harness import TelemetryHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-alarming.md"

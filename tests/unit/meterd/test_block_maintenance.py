@@ -10,13 +10,13 @@ from typing import Any
 
 import numpy as np
 
-from meterd.contract import Incoming
-from meterd.points import END_NS, Series
-from meterd.store import ACCOUNT
-from meterd.store.block import BlockWriter, Index
-from meterd.store.manifest import Manifest
-from meterd.store.merging import first_run_to_merge, parts_of
-from meterd.store.points import RingPoints
+from ringstack.services.telemetry.contract import Incoming
+from ringstack.services.telemetry.points import END_NS, Series
+from ringstack.services.telemetry.store import ACCOUNT
+from ringstack.services.telemetry.store.block import BlockWriter, Index
+from ringstack.services.telemetry.store.manifest import Manifest
+from ringstack.services.telemetry.store.merging import first_run_to_merge, parts_of
+from ringstack.services.telemetry.store.points import RingPoints
 from store.record import ListQuery
 from tests.model.memory_store import MemoryStore
 from tests.support.identity_harness import FakeClockEnv

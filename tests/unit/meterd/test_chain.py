@@ -10,9 +10,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from core.telemetry import batches as metering
 from core.telemetry.batches import Batch, Reading
-from meterd.collection.chain import Chain
-from meterd.contract import SignedBatch
-from meterd.store.batches import JOINED_MIN, Label, RingBatches
+from ringstack.services.telemetry.collection.chain import Chain
+from ringstack.services.telemetry.contract import SignedBatch
+from ringstack.services.telemetry.store.batches import JOINED_MIN, Label, RingBatches
 from tests.model.memory_store import MemoryStore
 from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
@@ -161,7 +161,7 @@ def test_flipped_bit_in_a_joined_object_hides_no_later_batches(
                 assert findings(read_back), (at, bit)
                 assert read_back[-2:] == expected[-2:]
 
-    monkeypatch.setattr("meterd.store.batches.JOINED_MIN", 4)
+    monkeypatch.setattr("ringstack.services.telemetry.store.batches.JOINED_MIN", 4)
     asyncio.run(run())
 
 
@@ -184,5 +184,5 @@ def test_batches_joined_during_a_read_are_returned_once(
                 assert await batches.join("h")
         assert read_back == expected
 
-    monkeypatch.setattr("meterd.store.batches.JOINED_MIN", 4)
+    monkeypatch.setattr("ringstack.services.telemetry.store.batches.JOINED_MIN", 4)
     asyncio.run(run())

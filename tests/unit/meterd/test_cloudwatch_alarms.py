@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from core.http.client import Reply
-from meterd.alarms import topic_action
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources.amazon_alarm import MetricAlarm
+from ringstack.services.telemetry.alarms import topic_action
 from tests.support.alarm_definitions import metric_alarm
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import resource, template_of

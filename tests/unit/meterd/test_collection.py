@@ -13,8 +13,8 @@ import pytest
 from core.errors import Unavailable
 from core.telemetry import batches
 from core.telemetry.batches import Batch, Reading
-from meterd.collection.pollsters import Pollsters
-from meterd.settings import FILE
+from ringstack.services.telemetry.collection.pollsters import Pollsters
+from ringstack.services.telemetry.settings import FILE
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import KEY, TelemetryHarness
 from tests.unit.meterd.measurements import host_of
@@ -257,7 +257,7 @@ def test_pollsters_retry_after_a_daemon_outage(
             task.cancel()
 
         monkeypatch.setattr(harness.meterd.measures, "write", write)
-        monkeypatch.setattr("meterd.collection.pollsters.POLL_INTERVAL_S", 0)
+        monkeypatch.setattr("ringstack.services.telemetry.collection.pollsters.POLL_INTERVAL_S", 0)
         harness.run(work())
 
 

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from core.errors import Corrupt, RingstackError, Unavailable, UnknownOutcome
-from meterd.contract import Incoming
-from meterd.store.points import RingPoints
+from ringstack.services.telemetry.contract import Incoming
+from ringstack.services.telemetry.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
 from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES

@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from core.errors import Unavailable, UnknownOutcome
-from meterd.contract import Incoming
-from meterd.points import MemoryPoints, Points
-from meterd.store import ACCOUNT
-from meterd.store.points import RingPoints
+from ringstack.services.telemetry.contract import Incoming
+from ringstack.services.telemetry.points import MemoryPoints, Points
+from ringstack.services.telemetry.store import ACCOUNT
+from ringstack.services.telemetry.store.points import RingPoints
 from store.record import ListQuery
 from tests.model.memory_store import MemoryStore
 from tests.support.identity_harness import FakeClockEnv

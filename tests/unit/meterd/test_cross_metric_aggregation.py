@@ -9,11 +9,15 @@ import numpy as np
 import pytest
 
 from core.errors import Refused, Unavailable
-from meterd.aggregates.queries import RESPONSE_VALUES_MAX, overlap_fractions, search_values
-from meterd.aggregates.reading import Window
-from meterd.contract import Incoming
-from meterd.local_measures import LocalMeasures
-from meterd.points import MemoryPoints
+from ringstack.services.telemetry.aggregates.queries import (
+    RESPONSE_VALUES_MAX,
+    overlap_fractions,
+    search_values,
+)
+from ringstack.services.telemetry.aggregates.reading import Window
+from ringstack.services.telemetry.contract import Incoming
+from ringstack.services.telemetry.local_measures import LocalMeasures
+from ringstack.services.telemetry.points import MemoryPoints
 from tests.support.gnocchi_harness import GnocchiHarness
 from tests.support.identity_harness import Reply
 

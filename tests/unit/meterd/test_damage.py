@@ -13,9 +13,9 @@ from apid.operate.damage_checks import damage_findings
 from core.errors import Corrupt, Unavailable
 from core.observability.damage import DAMAGE, REPORT_LIFETIME_S
 from core.observability.metrics import Metrics
-from meterd.contract import Incoming
-from meterd.store.entry import CHECKSUM
-from meterd.store.points import RingPoints
+from ringstack.services.telemetry.contract import Incoming
+from ringstack.services.telemetry.store.entry import CHECKSUM
+from ringstack.services.telemetry.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
 from tests.support import virtual_time
 from tests.support.identity_harness import FakeClockEnv

@@ -16,7 +16,7 @@ from msgspec.structs import asdict, replace
 from cli.main import main
 from core.errors import Refused
 from core.settings.smtp import SmtpSettings
-from meterd.mailer import HOUR_US, Mail, Mailer
+from ringstack.services.telemetry.mailer import HOUR_US, Mail, Mailer
 from tests.support.alarm_definitions import metric_alarm
 from tests.support.smtp_server import PASSWORD, SmtpServer
 from tests.support.telemetry_harness import TelemetryHarness

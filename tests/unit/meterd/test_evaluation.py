@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from meterd.alarms.evaluation import Decision, Statistics, decide
+from ringstack.services.telemetry.alarms.evaluation import Decision, Statistics, decide
 from tests.support.alarm_definitions import threshold
 
 UNKNOWN = "insufficient data"

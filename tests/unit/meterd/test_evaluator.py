@@ -10,8 +10,8 @@ import pytest
 
 from core.errors import Unavailable
 from core.sql import rows
-from meterd.alarms import alarms, evaluator
-from meterd.alarms.evaluator import Evaluator
+from ringstack.services.telemetry.alarms import alarms, evaluator
+from ringstack.services.telemetry.alarms.evaluator import Evaluator
 from tests.support.alarm_definitions import METRIC, event_alarm, metric_alarm, threshold
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import TelemetryHarness
@@ -175,7 +175,7 @@ def test_evaluator_survives_an_unexpected_error(
         task.cancel()
 
     monkeypatch.setattr(Evaluator, "evaluate_due", fail)
-    monkeypatch.setattr("meterd.alarms.evaluator.POLL_INTERVAL_S", 0)
+    monkeypatch.setattr("ringstack.services.telemetry.alarms.evaluator.POLL_INTERVAL_S", 0)
     harness.run(run())
 
 

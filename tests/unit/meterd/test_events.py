@@ -14,11 +14,11 @@ import sqlalchemy as sa
 from computed.db.servers import JOBS
 from core.sql import rows
 from core.sql.database import Changes, Connection, record_event
-from meterd.accounting import billable_resources
-from meterd.alarms import events, notifier
-from meterd.alarms.evaluator import Evaluator
-from meterd.alarms.event import matches
-from meterd.alarms.event_types import KINDS
+from ringstack.services.telemetry.accounting import billable_resources
+from ringstack.services.telemetry.alarms import events, notifier
+from ringstack.services.telemetry.alarms.evaluator import Evaluator
+from ringstack.services.telemetry.alarms.event import matches
+from ringstack.services.telemetry.alarms.event_types import KINDS
 from tests.support.alarm_definitions import event_alarm
 from tests.support.compute_dependencies import IMAGE
 from tests.support.telemetry_harness import TelemetryHarness

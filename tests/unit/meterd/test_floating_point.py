@@ -10,9 +10,9 @@ from math import inf, nan
 import numpy as np
 import pytest
 
-from meterd.promql import range_functions
-from meterd.promql.aggregation import aggregate
-from meterd.promql.vector import VectorRow
+from ringstack.services.telemetry.promql import range_functions
+from ringstack.services.telemetry.promql.aggregation import aggregate
+from ringstack.services.telemetry.promql.vector import VectorRow
 
 CASES = [
     ("sum", [0.1] * 10, 1.0),

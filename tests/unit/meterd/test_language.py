@@ -8,10 +8,10 @@ import pytest
 
 from core.errors import Refused
 from core.timestamps import format_with_offset
-from meterd.metrics.archive_policy import methods_of, span_of
-from meterd.metrics.filter_parser import parse_filter
-from meterd.metrics.operations import parse_s_expression
-from meterd.metrics.times import (
+from ringstack.services.telemetry.metrics.archive_policy import methods_of, span_of
+from ringstack.services.telemetry.metrics.filter_parser import parse_filter
+from ringstack.services.telemetry.metrics.operations import parse_s_expression
+from ringstack.services.telemetry.metrics.times import (
     SECOND_NS,
     format_timespan,
     parse_timespan,

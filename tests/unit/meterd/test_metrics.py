@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from meterd.metrics.metrics import sweep
+from ringstack.services.telemetry.metrics.metrics import sweep
 from tests.support.gnocchi_harness import GnocchiHarness
 
 MINUTE_POLICY = {"name": "minute", "definition": [{"granularity": "1 minute", "points": 3}]}

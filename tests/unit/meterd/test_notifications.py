@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from core.errors import Unavailable
-from meterd.alarms.notifier import NOT_ALLOWED
+from ringstack.services.telemetry.alarms.notifier import NOT_ALLOWED
 from tests.support.alarm_definitions import metric_alarm
 from tests.support.compute_dependencies import IMAGE, NETWORK
 from tests.support.compute_harness import PROJECTS

@@ -10,8 +10,8 @@ import pytest
 
 from authd.resource import domains, projects
 from core.sql import rows
-from meterd import tables
-from meterd.alarms.evaluator import Evaluator
+from ringstack.services.telemetry import tables
+from ringstack.services.telemetry.alarms.evaluator import Evaluator
 from tests.support.alarm_definitions import event_alarm, metric_alarm
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import TelemetryHarness

@@ -8,10 +8,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from meterd.points import MemoryPoints, Series
-from meterd.promql import range_functions
-from meterd.promql.errors import QueryError
-from meterd.promql.results import evaluate
+from ringstack.services.telemetry.points import MemoryPoints, Series
+from ringstack.services.telemetry.promql import range_functions
+from ringstack.services.telemetry.promql.errors import QueryError
+from ringstack.services.telemetry.promql.results import evaluate
 
 SAMPLES = 5000
 SERIES_X = ("a0000000-0000-4000-8000-000000000000", {"__name__": "x"})

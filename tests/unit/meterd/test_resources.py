@@ -7,8 +7,8 @@ import sys
 from typing import Any
 
 from core.sql import rows
-from meterd import tables
-from meterd.metrics import quota
+from ringstack.services.telemetry import tables
+from ringstack.services.telemetry.metrics import quota
 from tests.support.gnocchi_harness import GnocchiHarness
 
 VOLUME = {"display_name": "disk", "volume_type": "fast"}

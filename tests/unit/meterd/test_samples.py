@@ -13,8 +13,12 @@ from urllib.parse import urlencode
 import pytest
 
 from core.timestamps import format_naive_short
-from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
-from meterd.samples.api import Samples
+from ringstack.services.telemetry.collection.resource_registry import (
+    MeteredResource,
+    ResourceRegistry,
+    ResourceSample,
+)
+from ringstack.services.telemetry.samples.api import Samples
 from tests.support.compute_harness import PROJECTS
 from tests.support.identity_harness import Reply
 from tests.support.telemetry_harness import TelemetryHarness

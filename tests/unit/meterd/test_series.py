@@ -13,10 +13,10 @@ import msgspec
 import pytest
 
 from core.sql import rows
-from meterd.prometheus import remote_write, series
-from meterd.prometheus.scrape import Scrape, ScrapedSample
-from meterd.prometheus.series import TenantScope
-from meterd.promql.errors import QueryError
+from ringstack.services.telemetry.prometheus import remote_write, series
+from ringstack.services.telemetry.prometheus.scrape import Scrape, ScrapedSample
+from ringstack.services.telemetry.prometheus.series import TenantScope
+from ringstack.services.telemetry.promql.errors import QueryError
 from tests.support.compute_harness import PROJECTS, InProcessLink
 from tests.support.databases import recorded_statements
 from tests.support.remote_write import encode_series

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from core.errors import Refused
-from meterd.settings import FILE, SettingsFile, dump_settings, parse_settings
+from ringstack.services.telemetry.settings import FILE, SettingsFile, dump_settings, parse_settings
 
 
 def test_printed_settings_can_be_parsed_again() -> None:

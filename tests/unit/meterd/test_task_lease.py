@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meterd import periodic_lease
+from ringstack.services.telemetry import periodic_lease
 from tests.support.telemetry_harness import TelemetryHarness
 
 

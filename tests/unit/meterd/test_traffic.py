@@ -15,11 +15,11 @@ from core.http.client import Reply
 from core.http.message import Request, Response
 from core.telemetry.traffic import BUCKETS_MAX, Report
 from dashboard.pages.telemetry.measurements import bucket_expression, volume_expression
-from meterd.alarms.evaluator import Evaluator
-from meterd.collection.pollsters import IS_BUCKET, Pollsters
-from meterd.collection.resource_registry import ResourceRegistry
-from meterd.service import Account
 from proxy.traffic import BUCKET_CONTEXT_KEY, Traffic
+from ringstack.services.telemetry.alarms.evaluator import Evaluator
+from ringstack.services.telemetry.collection.pollsters import IS_BUCKET, Pollsters
+from ringstack.services.telemetry.collection.resource_registry import ResourceRegistry
+from ringstack.services.telemetry.service import Account
 from store.record import Draft, ObjectName
 from tests.support.alarm_definitions import threshold
 from tests.support.compute_harness import PROJECTS

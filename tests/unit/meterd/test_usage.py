@@ -10,7 +10,7 @@ import pytest
 
 from core.errors import Refused
 from core.json_types import JsonObject
-from meterd.accounting.prices import FILE, charges, parse_prices
+from ringstack.services.telemetry.accounting.prices import FILE, charges, parse_prices
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import TelemetryHarness
 

@@ -6,7 +6,7 @@ import datetime as dt
 
 import pytest
 
-from meterd.alarms.time_constraints import any_open, schedule
+from ringstack.services.telemetry.alarms.time_constraints import any_open, schedule
 from tests.support.cost_limit import CostLimit
 
 
