@@ -16,7 +16,7 @@ from core.real import RealEnv
 from core.rpc.queue_damage import Loss
 from core.rpc.queue_logs import PLAN, REPAIR, call_logs
 from core.timestamps import format_with_offset
-from queued.engine.records import HIDDEN_PREFIX
+from ringstack.services.queues.engine.records import HIDDEN_PREFIX
 
 
 @click.group()

@@ -368,7 +368,9 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
     ]
     *first, noded = control_plane_specs(installation)
     blockd = DaemonSpec("blockd", 1, ("blockd.agent.main", "--data", data), late=True)
-    queued = DaemonSpec("queued", 1, ("queued.main", "--data", data), on_demand=True)
+    queued = DaemonSpec(
+        "queued", 1, ("ringstack.services.queues.main", "--data", data), on_demand=True
+    )
     specs += [*first, blockd, noded, queued]
     runs_agents = runs_guests(config.without) and installation.separate_agents() is None
     if runs_agents and not compute_prerequisites.missing_reason(installation.data):

@@ -1,6 +1,6 @@
 """Calls with which other daemons put messages into a project's queues and topics.
 
-`queued.internal` serves them.
+`ringstack.services.queues.internal` serves them.
 """
 
 from __future__ import annotations

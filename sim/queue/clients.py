@@ -8,12 +8,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
 from core.errors import Corrupt, Refused, Unavailable
-from queued.engine import messages, queues
-from queued.engine.messages import Outgoing, Received
-from queued.engine.payload import Payload, encode_payload
-from queued.engine.records import Queue
-from queued.engine.transaction import Transaction
-from queued.storage.project import Project
+from ringstack.services.queues.engine import messages, queues
+from ringstack.services.queues.engine.messages import Outgoing, Received
+from ringstack.services.queues.engine.payload import Payload, encode_payload
+from ringstack.services.queues.engine.records import Queue
+from ringstack.services.queues.engine.transaction import Transaction
+from ringstack.services.queues.storage.project import Project
 from sim.cluster import SimCluster
 from sim.faults import loses_records
 from sim.queue.daemon import PROJECT, DaemonNode

@@ -10,9 +10,9 @@ from typing import Any, cast
 from core.errors import RingstackError
 from core.settings.queue import QueueSettings
 from proxy.encryption.master_keys import FixedMasterKeys
-from queued.service import QueueService
-from queued.storage.payload_cache import PayloadCache
-from queued.storage.project_log import ACCOUNT
+from ringstack.services.queues.service import QueueService
+from ringstack.services.queues.storage.payload_cache import PayloadCache
+from ringstack.services.queues.storage.project_log import ACCOUNT
 from sim.cluster import ProxyNode
 from volume.objects import Objects, StoreObjects
 

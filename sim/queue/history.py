@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import combinations
 
-from queued.engine.records import Message
+from ringstack.services.queues.engine.records import Message
 
 STANDARD, FIFO = "standard", "ordered.fifo"
 DEAD_LETTER_QUEUES = {STANDARD: "dead", FIFO: "dead.fifo"}

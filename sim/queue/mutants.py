@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
-from queued.engine import messages
-from queued.engine.message_index import MessageIndex
-from queued.engine.records import Entry, Message
-from queued.engine.state import ProjectState
-from queued.engine.transaction import Transaction
+from ringstack.services.queues.engine import messages
+from ringstack.services.queues.engine.message_index import MessageIndex
+from ringstack.services.queues.engine.records import Entry, Message
+from ringstack.services.queues.engine.state import ProjectState
+from ringstack.services.queues.engine.transaction import Transaction
 from sim.injection import Patch, Patches, returning, skip
 from volume.shared_log import AppendResult, SharedLog
 

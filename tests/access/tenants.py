@@ -24,9 +24,9 @@ from core.http.message import Request
 from core.installation import Installation
 from core.rpc.service_server import read_response_body
 from core.shared_format import FormatState
-from queued.delivery.webhooks import Webhook
-from queued.delivery.worker import DeliveryWorker
 from ringstack.services.orchestration.messaging import parse_xml
+from ringstack.services.queues.delivery.webhooks import Webhook
+from ringstack.services.queues.delivery.worker import DeliveryWorker
 from ringstack.services.telemetry.settings import FILE
 from tests.support.console_harness import POLL_INTERVAL_S, POLLS_MAX, ConsoleHarness, ConsoleUser
 

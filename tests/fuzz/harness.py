@@ -17,7 +17,11 @@ TARGETS = {
     "image_header": ("imaged.formats",),
     "nbd": ("blockd.nbd",),
     "rpc_frame": ("core.rpc", "objectd", "noded.wire"),
-    "volume_log": ("volume", "queued.storage.codec", "ringstack.services.telemetry.store"),
+    "volume_log": (
+        "volume",
+        "ringstack.services.queues.storage.codec",
+        "ringstack.services.telemetry.store",
+    ),
 }
 CRASHES = Path(__file__).parent / "crashes"
 

@@ -15,7 +15,7 @@ COMMON = """core/ cli/ apid/ authd/ noded/ ring/ objectd/ store/ proxy/
     pyproject.toml requirements/runtime.txt requirements/dev.txt"""
 COMPUTE = "volume/ blockd/ imaged/ networkd/ computed/"
 SERVICES = f"""{COMPUTE} balancerd/ secretd/ ec2d/ guestd/ databased/ sparkd/ metald/ ringstack/services/orchestration/
-    ringstack/services/telemetry/ queued/"""
+    ringstack/services/telemetry/ ringstack/services/queues/"""
 GUIDES = "docs/guides/ docs/examples/ docs/operations/"
 FIGURES = "docs/reference/conformance"
 # The `cost` fixture gives a test a long variant.
@@ -58,7 +58,7 @@ SUITES = {
     "queues": Suite(
         "SQS, SNS and Zaqar work with real clients and lose no message",
         "api/test_sns* api/test_sqs* api/test_zaqar* system/test_queue_*",
-        f"queued/ sim/ {FIGURES}",
+        f"ringstack/services/queues/ sim/ {FIGURES}",
     ),
     "orchestration": Suite(
         "Stacks, metrics, alarms and autoscaling pass their upstream tests",
@@ -114,7 +114,7 @@ SUITES = {
     "fuzz": Suite(
         "Hostile or damaged bytes crash no parser",
         "fuzz/*",
-        "volume/ blockd/ imaged/ queued/ ringstack/services/telemetry/ sim/",
+        "volume/ blockd/ imaged/ ringstack/services/queues/ ringstack/services/telemetry/ sim/",
     ),
     "performance": Suite(
         "One project cannot stall another, and the benchmarks run",

@@ -82,11 +82,13 @@ def test_pass_outlives_its_commit_until_an_input_changes(repository: Repository)
     repository.commit()
     assert repository.stale_reason() is None
     assert repository.run("queues") == (0, [])
-    repository.write("queued/engine.py", "")
+    repository.write("ringstack/services/queues/engine.py", "")
     repository.write("tests/support/harness.py", "")
     repository.write_test(FIRST, "os._exit(0)")
     repository.commit()
-    assert str(repository.stale_reason()).endswith(": queued/, tests, test helpers")
+    assert str(repository.stale_reason()).endswith(
+        ": ringstack/services/queues/, tests, test helpers"
+    )
     assert repository.run("queues") == (1, [FIRST, SECOND])
     assert "The suite last passed on" in repository.page()
 

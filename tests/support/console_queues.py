@@ -9,10 +9,10 @@ from core.rpc import queue_wire as wire
 from core.rpc.queue_client import QueueClient
 from core.settings.queue import QueueSettings
 from proxy.encryption.master_keys import FixedMasterKeys
-from queued.main import create_apis
-from queued.server import QueueServer
-from queued.service import QueueService
-from queued.sqs.move_tasks import MoveWorker
+from ringstack.services.queues.main import create_apis
+from ringstack.services.queues.server import QueueServer
+from ringstack.services.queues.service import QueueService
+from ringstack.services.queues.sqs.move_tasks import MoveWorker
 from tests.support.console_objects import ConsoleObjectStore
 from volume.objects import StoreObjects
 

@@ -12,7 +12,7 @@ from core.errors import Unavailable
 from core.http.client import Reply
 from core.http.message import Request
 from core.rpc.service_server import read_response_body
-from queued.internal import InternalApi
+from ringstack.services.queues.internal import InternalApi
 from tests.support import queue_engine
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 

@@ -10,10 +10,10 @@ from core.http.client import Reply
 from core.http.message import Request, Response
 from core.rpc.queue_client import QueueClient
 from proxy.caller import Identity
-from queued.sns.api import SnsApi
-from queued.sqs.api import SqsApi
-from queued.zaqar.api import ZaqarApi
 from ringstack.services.orchestration.messaging import DaemonClient
+from ringstack.services.queues.sns.api import SnsApi
+from ringstack.services.queues.sqs.api import SqsApi
+from ringstack.services.queues.zaqar.api import ZaqarApi
 from tests.support.queue_engine import QueueRing
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 

@@ -7,14 +7,14 @@ from typing import Any
 from core.env import Env
 from core.settings.queue import QueueSettings
 from proxy.encryption.master_keys import FixedMasterKeys
-from queued.engine import messages, queues
-from queued.engine.messages import Outgoing, Received, Sent
-from queued.engine.payload import Payload, encode_payload
-from queued.engine.records import Queue
-from queued.engine.transaction import Transaction
-from queued.service import QueueService
-from queued.storage.project import Project
-from queued.storage.project_log import ACCOUNT
+from ringstack.services.queues.engine import messages, queues
+from ringstack.services.queues.engine.messages import Outgoing, Received, Sent
+from ringstack.services.queues.engine.payload import Payload, encode_payload
+from ringstack.services.queues.engine.records import Queue
+from ringstack.services.queues.engine.transaction import Transaction
+from ringstack.services.queues.service import QueueService
+from ringstack.services.queues.storage.project import Project
+from ringstack.services.queues.storage.project_log import ACCOUNT
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES
 from volume.objects import StoreObjects

@@ -30,14 +30,14 @@ from core.http.client import Reply
 from core.http.message import Request, Response
 from core.rpc.service_server import read_response_body
 from proxy.caller import IamAttributes, caller_of
-from queued.delivery.webhooks import Webhook
-from queued.delivery.worker import DeliveryWorker
-from queued.engine.payload import Payload
-from queued.internal import InternalApi
-from queued.service import QueueService
-from queued.sns import signing
-from queued.sns.api import SnsApi
-from queued.storage.project import Operation
+from ringstack.services.queues.delivery.webhooks import Webhook
+from ringstack.services.queues.delivery.worker import DeliveryWorker
+from ringstack.services.queues.engine.payload import Payload
+from ringstack.services.queues.internal import InternalApi
+from ringstack.services.queues.service import QueueService
+from ringstack.services.queues.sns import signing
+from ringstack.services.queues.sns.api import SnsApi
+from ringstack.services.queues.storage.project import Operation
 from sim.env import SimEnv
 from sim.loop import SimLoop
 from tests.support import queue_engine

@@ -15,8 +15,8 @@ from botocore.exceptions import ClientError
 from core.env import Env
 from core.http.message import Request
 from proxy.caller import AccessKey, IamAttributes, Identity
-from queued.sqs.api import SqsApi
-from queued.sqs.move_tasks import MoveWorker
+from ringstack.services.queues.sqs.api import SqsApi
+from ringstack.services.queues.sqs.move_tasks import MoveWorker
 from tests.support.queue_engine import QueueRing
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 

@@ -19,8 +19,8 @@ import xxhash
 
 from core.errors import Corrupt, Unavailable
 from proxy.encryption.master_keys import FixedMasterKeys
-from queued.engine import records as queues
-from queued.storage.codec import Codec
+from ringstack.services.queues.engine import records as queues
+from ringstack.services.queues.storage.codec import Codec
 from ringstack.services.telemetry.store import entry as points
 from ringstack.services.telemetry.store import manifest
 from sim.env import SimEnv

@@ -8,9 +8,9 @@ from urllib.parse import urlencode
 import pytest
 
 from core.auth.issuer import Issuer
-from queued.engine import subscriptions
-from queued.zaqar import metadata
-from queued.zaqar.signed_urls import Grant
+from ringstack.services.queues.engine import subscriptions
+from ringstack.services.queues.zaqar import metadata
+from ringstack.services.queues.zaqar.signed_urls import Grant
 from tests.support.alarm_definitions import metric_alarm
 from tests.support.internal_queues import InternalQueues
 from tests.support.orchestration_harness import resource, template_of

@@ -22,8 +22,8 @@ from proxy.notification.notifier import Notifier
 from proxy.notification.selection import CONSUMER, record_events
 from proxy.s3.expiration import LifecycleWorker
 from proxy.s3.lifecycle import DAY_US
-from queued.engine import queues, subscriptions
-from queued.engine.records import Queue, Subscription, Topic
+from ringstack.services.queues.engine import queues, subscriptions
+from ringstack.services.queues.engine.records import Queue, Subscription, Topic
 from sim.cluster import SimCluster
 from sim.faults import no_faults
 from sim.loop import SimLoop

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from queued.storage.compaction import Compactor
+from ringstack.services.queues.storage.compaction import Compactor
 from tests.support import virtual_time
 from tests.support.queue_engine import QueueRing
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 
-from queued.engine import queues, subscriptions
-from queued.engine.messages import Outgoing
-from queued.engine.payload import Payload, encode_payload
-from queued.engine.records import Subscription
+from ringstack.services.queues.engine import queues, subscriptions
+from ringstack.services.queues.engine.messages import Outgoing
+from ringstack.services.queues.engine.payload import Payload, encode_payload
+from ringstack.services.queues.engine.records import Subscription
 
 URL = "http://example.com/hook"
 

@@ -20,13 +20,13 @@ from core.rpc import queue_wire as wire
 from core.rpc.queue_client import QueueClient
 from core.rpc.queue_events import POST_PATH, Document, SignedUrl
 from core.timestamps import format_seconds
-from queued.aws.authorization import Resource, Source, may_deliver
-from queued.engine import messages, queues
-from queued.main import create_apis
-from queued.peers import Peers
-from queued.server import QueueServer
-from queued.sqs import wire as sqs_wire
-from queued.storage.project import READ_BYTES_PER_S
+from ringstack.services.queues.aws.authorization import Resource, Source, may_deliver
+from ringstack.services.queues.engine import messages, queues
+from ringstack.services.queues.main import create_apis
+from ringstack.services.queues.peers import Peers
+from ringstack.services.queues.server import QueueServer
+from ringstack.services.queues.sqs import wire as sqs_wire
+from ringstack.services.queues.storage.project import READ_BYTES_PER_S
 from tests.support import virtual_time
 from tests.support.queue_engine import create_queue, receive, send
 from tests.unit.queued.zaqar_harness import CLIENT, QUEUE, ZaqarHarness, caller

@@ -8,9 +8,9 @@ import json
 
 import pytest
 
-from queued.delivery import slots
-from queued.delivery.outbox import LEASE_S
-from queued.engine import subscriptions
+from ringstack.services.queues.delivery import slots
+from ringstack.services.queues.delivery.outbox import LEASE_S
+from ringstack.services.queues.engine import subscriptions
 from tests.support import sns_harness, virtual_time
 from tests.unit.queued.subscriptions import URL, post, subscribe_to_queue
 

@@ -8,7 +8,7 @@ import json
 import pytest
 from botocore.exceptions import ClientError
 
-from queued.engine.messages import REMOVALS_MAX
+from ringstack.services.queues.engine.messages import REMOVALS_MAX
 from tests.support import queue_engine, sns_harness
 from tests.unit.queued.sqs_requests import bodies, in_both_protocols, redrive_policy
 

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from core.errors import Corrupt, NotFound, OverQuota, Refused, UnknownOutcome
-from queued.engine import identifiers, messages, queues
-from queued.throttle import Throttled
+from ringstack.services.queues.engine import identifiers, messages, queues
+from ringstack.services.queues.throttle import Throttled
 from tests.support.queue_engine import bodies, create_queue, delete, receive, send
 from tests.unit.queued.simulation import compact, simulated
 from volume.shared_log import entry_name

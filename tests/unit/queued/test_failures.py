@@ -8,8 +8,8 @@ import pytest
 
 from core.errors import Unavailable
 from core.jump_safe_clock import JUMP_CONFIRM_S
-from queued.engine import subscriptions
-from queued.engine.records import Subscription
+from ringstack.services.queues.engine import subscriptions
+from ringstack.services.queues.engine.records import Subscription
 from tests.support import sns_harness
 from tests.support.queue_engine import bodies, create_queue, receive, send
 from tests.unit.queued.simulation import compact, simulated

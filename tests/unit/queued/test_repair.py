@@ -10,14 +10,14 @@ from core.errors import Corrupt, NotFound, Unavailable
 from core.observability.metric_catalog import DAMAGED_DATA
 from core.rpc.queue_damage import Loss, Problem
 from core.rpc.queue_logs import result_of
-from queued import usage
-from queued.engine import messages, queues, subscriptions
-from queued.engine.messages import Outgoing
-from queued.engine.payload import Payload, encode_payload
-from queued.engine.records import Queue, Subscription
-from queued.peers import Peers
-from queued.repair import check, repair
-from queued.server import QueueServer
+from ringstack.services.queues import usage
+from ringstack.services.queues.engine import messages, queues, subscriptions
+from ringstack.services.queues.engine.messages import Outgoing
+from ringstack.services.queues.engine.payload import Payload, encode_payload
+from ringstack.services.queues.engine.records import Queue, Subscription
+from ringstack.services.queues.peers import Peers
+from ringstack.services.queues.repair import check, repair
+from ringstack.services.queues.server import QueueServer
 from tests.support.queue_engine import bodies, create_queue, delete, receive, send
 from tests.unit.queued.simulation import compact, simulated
 from volume.shared_log import MANIFEST, entry_name

@@ -26,8 +26,8 @@ from core.rpc.queue_client import NotSent, QueueClient
 from core.rpc.queue_relay import relay
 from core.rpc.queue_server import QueueCalls
 from proxy.queue_routing import queue_api_of
-from queued import peers, usage
-from queued.server import QueueServer
+from ringstack.services.queues import peers, usage
+from ringstack.services.queues.server import QueueServer
 from tests.support.queue_engine import QueueRing, create_queue, send
 from volume.shared_log import entry_name
 

@@ -10,8 +10,8 @@ from botocore import xform_name
 from botocore.exceptions import ClientError
 from cryptography.exceptions import InvalidSignature
 
-from queued.sns import call, fan_out
-from queued.sns.api import OPERATIONS
+from ringstack.services.queues.sns import call, fan_out
+from ringstack.services.queues.sns.api import OPERATIONS
 from tests.support import sns_harness
 from tests.support.sns_harness import ACCOUNTS
 

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from core.api.query_protocol import QueryFault
-from queued.sns import filter_policy
+from ringstack.services.queues.sns import filter_policy
 
 ABSENT = object()
 

@@ -15,10 +15,10 @@ from botocore.credentials import Credentials
 from core.auth.identity import Identity as Verified
 from core.auth.key_scope import scope_policy
 from proxy.caller import AccessKey, Identity, caller_of
-from queued.aws.authorization import Resource, Source, may_deliver
-from queued.aws.message_attributes import attributes_md5
-from queued.engine.payload import Attribute
-from queued.sqs.api import OPERATIONS
+from ringstack.services.queues.aws.authorization import Resource, Source, may_deliver
+from ringstack.services.queues.aws.message_attributes import attributes_md5
+from ringstack.services.queues.engine.payload import Attribute
+from ringstack.services.queues.sqs.api import OPERATIONS
 from tests.support import virtual_time
 from tests.support.sqs_harness import (
     HOST,

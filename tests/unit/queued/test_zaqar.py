@@ -8,9 +8,9 @@ import re
 from pathlib import Path
 
 from core.errors import Unavailable
-from queued.engine import queues
-from queued.zaqar.api import OPERATIONS
-from queued.zaqar.posting import post_document
+from ringstack.services.queues.engine import queues
+from ringstack.services.queues.zaqar.api import OPERATIONS
+from ringstack.services.queues.zaqar.posting import post_document
 from tests.support import virtual_time
 from tests.support.queue_engine import bodies, create_queue, receive, send
 from tests.unit.queued.zaqar_harness import CLIENT, QUEUE, ZaqarHarness, caller

@@ -10,8 +10,8 @@ from core.auth.access_rules import AccessRule
 from core.auth.identity import Identity as Verified
 from core.http.message import Request
 from proxy.caller import IamAttributes, caller_of
-from queued.zaqar.api import ZaqarApi
-from queued.zaqar.queue_operations import PATCH_TYPE
+from ringstack.services.queues.zaqar.api import ZaqarApi
+from ringstack.services.queues.zaqar.queue_operations import PATCH_TYPE
 from tests.support.queue_engine import QueueRing
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 
