@@ -83,7 +83,7 @@ SERVICES = (
     ),
     ServiceEntry(
         "ec2",
-        "ec2d",
+        "ringstack.services.ec2",
         requires=("compute-api",),
         optional=False,
         version_table="ec2_version",

@@ -14,9 +14,9 @@ from core.auth.issuer import Issuer
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from ec2d.actions.instance_profiles import may_pass_role
 from guestd.contract import GuestImage
 from proxy.s3.upload_journal import GRANT_PREFIX
+from ringstack.services.ec2.actions.instance_profiles import may_pass_role
 from sparkd import capacity, roles
 from sparkd.api import applications, bodies, resources
 from sparkd.rules import PASS_ROLE

@@ -29,8 +29,8 @@ from core.errors import Refused, Unavailable
 from core.rpc import queue_events
 from core.sql import rows
 from core.timestamps import format_seconds
-from ec2d import instance_metadata
-from ec2d.tables import record
+from ringstack.services.ec2 import instance_metadata
+from ringstack.services.ec2.tables import record
 from ringstack.services.telemetry.alarms import alarms, notifier
 from ringstack.services.telemetry.alarms.evaluation import Decision
 from ringstack.services.telemetry.service import Service as MeterService

@@ -14,10 +14,6 @@ from botocore.model import OperationModel
 from botocore.parsers import create_parser
 from botocore.serialize import create_serializer
 
-import ec2d.app
-import ec2d.migrations
-import ec2d.rules
-import ec2d.service
 from apid.iam.app import run_for_stack
 from apid.iam.rules import RULES as IAM_RULES
 from authd.service import Service as Authority
@@ -32,6 +28,10 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.schema_upgrade import migrate
+from ringstack.services.ec2 import app as ec2_app
+from ringstack.services.ec2 import migrations as ec2_migrations
+from ringstack.services.ec2 import rules as ec2_rules
+from ringstack.services.ec2 import service as ec2_service
 from ringstack.services.orchestration.app import API, QUERY_API
 from ringstack.services.orchestration.cloudformation.api import FORM_BYTES_MAX
 from ringstack.services.orchestration.containers import Containers
@@ -85,7 +85,7 @@ def call_service(harness: OrchestrationHarness, method: str, path: str, body: An
 class OrchestrationHarness(ComputeHarness):
     """A harness whose `stack` calls the Orchestration API and `aws` CloudFormation."""
 
-    schemas = (*ComputeHarness.schemas, ec2d.migrations.SCHEMA, SCHEMA)
+    schemas = (*ComputeHarness.schemas, ec2_migrations.SCHEMA, SCHEMA)
 
     def __init__(self, directory: Path, *, hosts: int = 2) -> None:
         super().__init__(directory, hosts=hosts)
@@ -136,17 +136,17 @@ class OrchestrationHarness(ComputeHarness):
         query_app = QUERY_API.create_app(self.stackd, signed, "http://cloud.test:5000")
         self.apps[query_app.prefix] = query_app
         self.stack_worker = create_worker(self.stackd)
-        self.run(migrate(self.database, ec2d.migrations.SCHEMA))
-        self.ec2d = ec2d.service.Service(
+        self.run(migrate(self.database, ec2_migrations.SCHEMA))
+        self.ec2d = ec2_service.Service(
             self.env,
             self.database,
-            Policy(ec2d.rules.RULES, directory / "policy" / "ec2.yaml"),
+            Policy(ec2_rules.RULES, directory / "policy" / "ec2.yaml"),
             "localhost",
             self.service.apps,
             self.queues.account_of,
             "RegionOne",
         )
-        self.apps["/ec2"] = ec2d.app.API.create_app(self.ec2d, signed, "http://cloud.test:5000")
+        self.apps["/ec2"] = ec2_app.API.create_app(self.ec2d, signed, "http://cloud.test:5000")
 
     async def roles_of(self, db: Connection, project_id: str, user_id: str) -> frozenset[str]:
         """Return a user's roles, as `ringstack.services.orchestration.service.Service` requires."""

@@ -13,7 +13,7 @@ import pytest
 from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
 from cli.main import find_system_tools
-from ec2d.mapping.ids import INSTANCE
+from ringstack.services.ec2.mapping.ids import INSTANCE
 from tests.api.sdk_clients import aws_client
 from tests.support import tool_install
 from tests.support.iam_harness import document_of

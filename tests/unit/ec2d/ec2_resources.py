@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ec2d.mapping import ids
+from ringstack.services.ec2.mapping import ids
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import OrchestrationHarness, call_service
 

@@ -11,9 +11,9 @@ import pytest
 from authd.identity_api import IdentityAPI
 from core.errors import Refused
 from core.observability.audit import AUDIT
-from ec2d import client_tokens, dispatch
-from ec2d.mapping import ids, key_pairs
-from ec2d.protocol.listing import apply_filters
+from ringstack.services.ec2 import client_tokens, dispatch
+from ringstack.services.ec2.mapping import ids, key_pairs
+from ringstack.services.ec2.protocol.listing import apply_filters
 from tests.support.ec2_client import ec2_client, error_code
 from tests.support.orchestration_harness import OrchestrationHarness, call_service
 from tests.unit.ec2d.ec2_resources import as_tags, create_network, launch, show, tags_of

@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from ec2d.mapping import ids
+from ringstack.services.ec2.mapping import ids
 from ringstack.services.orchestration.template.hot import load_document
 from tests.support.compute_harness import IMAGE
 from tests.support.ec2_client import ec2_client, error_code

@@ -15,15 +15,15 @@ from authd.credential.access_keys import cached_key_lookup
 from authd.identity_api import IdentityAPI
 from core.errors import Refused
 from core.http.server import HOP_LIMIT, Request
-from ec2d.instance_metadata import (
+from networkd.agent.metadata import MetadataProxy
+from ringstack.services.ec2.instance_metadata import (
     PRINCIPAL,
     SESSION_S,
     TOKEN_HEADER,
     TTL_HEADER,
     InstanceMetadata,
 )
-from ec2d.mapping.ids import INSTANCE
-from networkd.agent.metadata import MetadataProxy
+from ringstack.services.ec2.mapping.ids import INSTANCE
 from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS, InProcessLink
 from tests.support.ec2_client import ec2_client, error_code
 from tests.support.iam_harness import document_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from ec2d.mapping.launch_templates import merge
+from ringstack.services.ec2.mapping.launch_templates import merge
 from tests.support.compute_harness import IMAGE
 from tests.support.ec2_client import ec2_client, error_code
 from tests.support.orchestration_harness import (

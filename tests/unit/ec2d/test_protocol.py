@@ -12,10 +12,10 @@ import pytest
 from botocore.serialize import create_serializer
 
 from core.errors import Refused
-from ec2d.actions.registry import ACTIONS
-from ec2d.dispatch import service_model
-from ec2d.protocol.model import load_model
-from ec2d.protocol.request import parse_request, reject_unsupported
+from ringstack.services.ec2.actions.registry import ACTIONS
+from ringstack.services.ec2.dispatch import service_model
+from ringstack.services.ec2.protocol.model import load_model
+from ringstack.services.ec2.protocol.request import parse_request, reject_unsupported
 from tests.support.ec2_client import ec2_client, error_code
 from tests.support.orchestration_harness import OrchestrationHarness
 

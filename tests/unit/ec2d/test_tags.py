@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from core.sql import rows
-from ec2d.app import clean_up
-from ec2d.tables import record
+from ringstack.services.ec2.app import clean_up
+from ringstack.services.ec2.tables import record
 from tests.support.ec2_client import ec2_client, error_code
 from tests.support.orchestration_harness import OrchestrationHarness, call_service
 from tests.unit.ec2d.ec2_resources import as_tags, create_network, tags_of

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 
-from ec2d import tables
-from ec2d.mapping import ids
+from ringstack.services.ec2 import tables
+from ringstack.services.ec2.mapping import ids
 from ringstack.services.orchestration.db import stacks
 from tests.support.ec2_client import error_code
 from tests.support.orchestration_harness import OrchestrationHarness

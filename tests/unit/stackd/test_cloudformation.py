@@ -12,7 +12,7 @@ import pytest
 
 from core.api.query_protocol import QueryFault, fields, nested
 from core.auth.identity import Identity
-from ec2d.mapping.instance_types import matching_flavor
+from ringstack.services.ec2.mapping.instance_types import matching_flavor
 from ringstack.services.orchestration.cloudformation.api import CloudFormation
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.template.definition import ResolvedTemplate, StackDefinition

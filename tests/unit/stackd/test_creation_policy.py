@@ -9,8 +9,8 @@ from urllib.parse import urlencode
 import pytest
 
 from core.auth.identity import Identity
-from ec2d.instance_metadata import PRINCIPAL
-from ec2d.mapping.ids import INSTANCE
+from ringstack.services.ec2.instance_metadata import PRINCIPAL
+from ringstack.services.ec2.mapping.ids import INSTANCE
 from tests.support.compute_harness import IMAGE, PROJECTS
 from tests.support.orchestration_harness import OrchestrationHarness
 from tests.unit.stackd.signed_requests import send_signed

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ec2d.mapping.security_groups import native_rule, permission
 from networkd.protocols import number_of
+from ringstack.services.ec2.mapping.security_groups import native_rule, permission
 
 
 def test_only_minus_one_allows_every_protocol() -> None:

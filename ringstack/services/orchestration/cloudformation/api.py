@@ -28,7 +28,7 @@ from core.api.query_protocol import (
 from core.api.route import OWN, Route
 from core.errors import Refused
 from core.sql import rows
-from ec2d.mapping import ids
+from ringstack.services.ec2.mapping import ids
 from ringstack.services.orchestration import image_catalog
 from ringstack.services.orchestration.api import hidden_parameters
 from ringstack.services.orchestration.api.view import (

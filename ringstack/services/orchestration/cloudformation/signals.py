@@ -10,7 +10,7 @@ from core.api.query_protocol import QueryFault, invalid
 from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
-from ec2d.instance_metadata import server_of
+from ringstack.services.ec2.instance_metadata import server_of
 from ringstack.services.orchestration.cloudformation import view
 from ringstack.services.orchestration.cloudformation.backend import find_stack
 from ringstack.services.orchestration.cloudformation.params import Params

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 
 from core.errors import Refused
-from ec2d.mapping import resources
-from ec2d.mapping.ids import INSTANCE
+from ringstack.services.ec2.mapping import resources
+from ringstack.services.ec2.mapping.ids import INSTANCE
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources.alarm import Alarm
 from ringstack.services.orchestration.resources.amazon import (

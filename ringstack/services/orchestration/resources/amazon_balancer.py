@@ -14,8 +14,8 @@ from typing import Any, ClassVar
 
 from core.errors import NotFound, Refused
 from core.json_types import JsonObject
-from ec2d.mapping import ids, route_tables, security_groups
-from ec2d.mapping.vpcs import external_network
+from ringstack.services.ec2.mapping import ids, route_tables, security_groups
+from ringstack.services.ec2.mapping.vpcs import external_network
 from ringstack.services.orchestration.db.stacks import CHECK
 from ringstack.services.orchestration.resources import target_groups
 from ringstack.services.orchestration.resources.amazon import (

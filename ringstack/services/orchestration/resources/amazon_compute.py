@@ -9,9 +9,17 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Any, ClassVar
 
 from core.errors import Conflict, NotFound
-from ec2d.mapping import block_devices, ids, instance_types, instances, key_pairs, resources, zones
-from ec2d.mapping.addresses import assign_automatic
-from ec2d.mapping.interfaces import create as create_port
+from ringstack.services.ec2.mapping import (
+    block_devices,
+    ids,
+    instance_types,
+    instances,
+    key_pairs,
+    resources,
+    zones,
+)
+from ringstack.services.ec2.mapping.addresses import assign_automatic
+from ringstack.services.ec2.mapping.interfaces import create as create_port
 from ringstack.services.orchestration.db.stacks import FAILED
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources import (

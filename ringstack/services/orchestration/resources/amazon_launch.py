@@ -7,8 +7,8 @@ from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 from core.json_types import JsonObject
-from ec2d.mapping import launch_templates, records, resources, tags
-from ec2d.mapping.ids import LAUNCH_TEMPLATE
+from ringstack.services.ec2.mapping import launch_templates, records, resources, tags
+from ringstack.services.ec2.mapping.ids import LAUNCH_TEMPLATE
 from ringstack.services.orchestration.db.stacks import ROLLBACK
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources.amazon_compute import Instance

@@ -1,4 +1,4 @@
-"""Base class and lookups for the `AWS::EC2::*` types that call `ec2d.mapping`.
+"""Base class and lookups for the `AWS::EC2::*` types that call `ringstack.services.ec2.mapping`.
 
 Earlier releases stored VPC settings, gateways and route tables only in the stack's rows. `fetch`
 copies them to EC2 records when a stack operation first uses such a resource.
@@ -13,9 +13,9 @@ import sqlalchemy as sa
 
 from core.json_types import JsonObject
 from core.sql import rows
-from ec2d.mapping import gateways, ids, records, resources, route_tables, vpcs
-from ec2d.mapping.ids import Kind
-from ec2d.mapping.tags import set_tags
+from ringstack.services.ec2.mapping import gateways, ids, records, resources, route_tables, vpcs
+from ringstack.services.ec2.mapping.ids import Kind
+from ringstack.services.ec2.mapping.tags import set_tags
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.resources.amazon import tags_of
 from ringstack.services.orchestration.resources.base import ResourceContext, ResourceType

@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from core.errors import NotFound, Refused
 from core.json_types import JsonObject
 from core.sql import rows
-from ec2d.mapping import (
+from ringstack.services.ec2.mapping import (
     addresses,
     gateways,
     ids,

@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 
 from authd.accounts.policies import BUILT_IN
 from core.errors import NotFound, Refused
-from ec2d.mapping import instance_settings
+from ringstack.services.ec2.mapping import instance_settings
 from ringstack.services.orchestration.db.stacks import CREATE, FAILED
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources.amazon import TAGS, tags_of, with_account_number

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 from core.errors import NotFound
-from ec2d.mapping import launch_templates
+from ringstack.services.ec2.mapping import launch_templates
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources import amazon_launch, target_groups

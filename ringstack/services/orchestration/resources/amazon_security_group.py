@@ -7,8 +7,15 @@ from typing import Any, ClassVar
 
 from core.errors import Refused
 from core.json_types import JsonObject
-from ec2d.mapping import ids, security_groups
-from ec2d.mapping.security_groups import ALL, ANYWHERE, GROUP, PORT_MAX, RULE, Permission
+from ringstack.services.ec2.mapping import ids, security_groups
+from ringstack.services.ec2.mapping.security_groups import (
+    ALL,
+    ANYWHERE,
+    GROUP,
+    PORT_MAX,
+    RULE,
+    Permission,
+)
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources.amazon import TAGS, validate_map
 from ringstack.services.orchestration.resources.amazon_mapped import (

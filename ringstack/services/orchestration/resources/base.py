@@ -20,7 +20,7 @@ from core.api.in_process_client import error_of
 from core.errors import Conflict, NotFound, Refused
 from core.json_types import JsonObject
 from core.sql.database import Connection
-from ec2d.mapping.cloud import Cloud
+from ringstack.services.ec2.mapping.cloud import Cloud
 from ringstack.services.orchestration import admin_rights
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.service import Service
@@ -170,7 +170,7 @@ class ResourceContext:
 
     @property
     def cloud(self) -> Cloud:
-        """The stack's project, for the functions of `ec2d.mapping`."""
+        """The stack's project, for the functions of `ringstack.services.ec2.mapping`."""
         owner = self.stack["project_id"], self.stack["user_id"]
         region = self.service.region
         return Cloud(self.request, self.service, *owner, region, lambda _: self._has_admin_rights())

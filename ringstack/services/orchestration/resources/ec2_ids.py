@@ -6,8 +6,8 @@ import copy
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from ec2d.mapping import ids
-from ec2d.protocol.id_forms import digits_of
+from ringstack.services.ec2.mapping import ids
+from ringstack.services.ec2.protocol.id_forms import digits_of
 from ringstack.services.orchestration.resources.base import ResourceContext
 
 UUIDS = "uuids"  # Key in a resource's data: the UUID of each EC2 ID.

@@ -6,7 +6,7 @@ Reference: AWS CloudFormation User Guide, "Resource tag".
 from __future__ import annotations
 
 from core.sql import rows
-from ec2d.mapping import ids, records
+from ringstack.services.ec2.mapping import ids, records
 from ringstack.services.orchestration.amazon_names import stack_arn
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.resources.base import ResourceContext

@@ -12,8 +12,14 @@ from urllib.parse import quote
 
 from core.errors import Conflict, NotFound
 from core.json_types import JsonObject
-from ec2d.mapping import block_devices, ids, interfaces, resources, security_groups
-from ec2d.mapping.addresses import assign_automatic, associate
+from ringstack.services.ec2.mapping import (
+    block_devices,
+    ids,
+    interfaces,
+    resources,
+    security_groups,
+)
+from ringstack.services.ec2.mapping.addresses import assign_automatic, associate
 from ringstack.services.orchestration.resources.base import ResourceContext
 from ringstack.services.orchestration.resources.network import BASE as NETWORKS
 from ringstack.services.orchestration.resources.volume import MULTIATTACH_VERSION, SERVERS, Volume

@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 from urllib.parse import quote
 
 from core.errors import NotFound
-from ec2d.mapping.vpcs import external_network
+from ringstack.services.ec2.mapping.vpcs import external_network
 from ringstack.services.orchestration.resources.base import (
     IN_PLACE,
     REPLACE,

@@ -19,7 +19,7 @@ import sqlalchemy as sa
 from core.errors import NotFound, Refused, Unavailable
 from core.json_types import JsonObject
 from core.sql import rows
-from ec2d.mapping import ids
+from ringstack.services.ec2.mapping import ids
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources.amazon import (
