@@ -76,7 +76,7 @@ SERVICES = (
     ),
     ServiceEntry(
         "load-balancer",
-        "balancerd",
+        "ringstack.services.load_balancer",
         requires=("network", "key-manager"),
         version_table="balancer_version",
         follows=True,

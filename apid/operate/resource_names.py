@@ -46,7 +46,9 @@ SOURCES = {
         "/network", "networkd.tables.router.floatingip", name="floating_ip_address"
     ),
     "security group": Source("/network", "networkd.tables.security_group.security_group"),
-    "load balancer": Source("/load-balancer", "balancerd.tables.tree.loadbalancer"),
+    "load balancer": Source(
+        "/load-balancer", "ringstack.services.load_balancer.tables.tree.loadbalancer"
+    ),
     "database instance": Source("/database", "databased.tables.instance"),
     "database backup": Source("/database", "databased.tables.backup"),
     "database configuration": Source("/database", "databased.tables.configuration"),

@@ -413,8 +413,8 @@ def agent_specs(installation: Installation) -> list[DaemonSpec]:
     """Return the specs of the network and compute agents, in start order."""
     data = str(installation.data)
     has_balancers = "load-balancer" not in disabled_services(installation.config().without)
-    network = agent_spec("network", 2, data, "balancerd" if has_balancers else "")
-    return [network, agent_spec(COMPUTE, 3, data)]
+    extension = "ringstack.services.load_balancer" if has_balancers else ""
+    return [agent_spec("network", 2, data, extension), agent_spec(COMPUTE, 3, data)]
 
 
 def agent_spec(name: str, order: int, data: str, service: str = "") -> DaemonSpec:

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from balancerd.api.kinds import PROVIDERS
+from ringstack.services.load_balancer.api.kinds import PROVIDERS
 from tests.support import figures, tempest_run, tool_install
 from tests.support.running_cloud import RunningCloud
 from tests.support.two_node_lab import TwoNodeLab, until

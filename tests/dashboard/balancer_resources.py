@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from balancerd.fakehost import FakeHost
-from balancerd.service import Service
+from ringstack.services.load_balancer.fakehost import FakeHost
+from ringstack.services.load_balancer.service import Service
 from tests.dashboard.console_client import LoadedPage
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.tls_certificates import self_signed

@@ -8,16 +8,16 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from authd.vault import Vault
-from balancerd import app, rules
-from balancerd.fakehost import FakeHost
-from balancerd.migrations import SCHEMA
-from balancerd.service import Service
 from core.auth.identity import Identity
 from core.auth.policy import Policy
 from core.http.server import Request
 from core.sql.schema_upgrade import migrate
 from networkd.balancer_api import BalancerPortAPI
 from networkd.port_api import PortAPI
+from ringstack.services.load_balancer import app, rules
+from ringstack.services.load_balancer.fakehost import FakeHost
+from ringstack.services.load_balancer.migrations import SCHEMA
+from ringstack.services.load_balancer.service import Service
 from secretd import app as secret_app
 from secretd.migrations import SCHEMA as SECRET_SCHEMA
 from secretd.rules import POLICY as SECRET_POLICY

@@ -14,11 +14,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from balancerd.agent.haproxy import PID, root_of
 from core.installation import Installation
 from core.runtime.netns import host_namespace
 from networkd.agent.netns import call_in_namespace, command_in_namespace
 from networkd.plan import names
+from ringstack.services.load_balancer.agent.haproxy import PID, root_of
 from tests.support import network_lab, tool_install
 from tests.support.network_lab import run
 from tests.support.running_cloud import RunningCloud

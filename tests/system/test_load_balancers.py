@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from balancerd.agent.haproxy import root_of
 from core.errors import Conflict
 from core.runtime.netns import list_namespaces
 from core.runtime.private_users import BALANCER_USERS, private_user
 from networkd.plan import names
+from ringstack.services.load_balancer.agent.haproxy import root_of
 from tests.support.balancer_lab import (
     LBAAS,
     NETWORK,

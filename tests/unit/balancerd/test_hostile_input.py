@@ -12,14 +12,23 @@ from pathlib import Path
 
 import pytest
 
-from balancerd import haproxy_config
-from balancerd.agent import haproxy
-from balancerd.contract import Balancer, Listener, Member, Monitor, Persistence, Policy, Pool, Rule
 from core.real import RealEnv
 from core.runtime.command import PATH
 from networkd import contract
 from networkd.plan import balancer, names
 from networkd.plan.host_config import HostConfig
+from ringstack.services.load_balancer import haproxy_config
+from ringstack.services.load_balancer.agent import haproxy
+from ringstack.services.load_balancer.contract import (
+    Balancer,
+    Listener,
+    Member,
+    Monitor,
+    Persistence,
+    Policy,
+    Pool,
+    Rule,
+)
 from tests.support.tls_certificates import self_signed
 
 HAPROXY = shutil.which("haproxy", path=PATH)

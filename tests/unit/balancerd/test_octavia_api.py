@@ -13,11 +13,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from balancerd.api import editor
-from balancerd.app import delete_project_data, routes_of
-from balancerd.db import operating
-from balancerd.tables import metadata, tree
 from core.sql import rows
+from ringstack.services.load_balancer.api import editor
+from ringstack.services.load_balancer.app import delete_project_data, routes_of
+from ringstack.services.load_balancer.db import operating
+from ringstack.services.load_balancer.tables import metadata, tree
 from tests.support.api_fuzzer import ApiFuzzer
 from tests.support.balancer_harness import BalancerHarness
 from tests.support.databases import recorded_statements

@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from balancerd.agent import haproxy
-from balancerd.contract import Balancer, Listener, Policy, Rule
 from core.real import RealEnv
 from networkd.agent.netns import call_in_namespace
 from networkd.plan import names
+from ringstack.services.load_balancer.agent import haproxy
+from ringstack.services.load_balancer.contract import Balancer, Listener, Policy, Rule
 from tests.support.tls_certificates import self_signed
 
 pytestmark = pytest.mark.skipif(

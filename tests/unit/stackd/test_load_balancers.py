@@ -8,19 +8,19 @@ from typing import Any
 
 import pytest
 
-import balancerd.app
-import balancerd.migrations
-import balancerd.rules
-import balancerd.service
 import secretd.app
 import secretd.migrations
 import secretd.rules
 import secretd.service
 from authd.vault import Vault
-from balancerd.fakehost import FakeHost
 from core.auth.policy import Policy
 from core.sql.schema_upgrade import migrate
 from networkd.balancer_api import BalancerPortAPI
+from ringstack.services.load_balancer import app as load_balancer_app
+from ringstack.services.load_balancer import migrations as load_balancer_migrations
+from ringstack.services.load_balancer import rules as load_balancer_rules
+from ringstack.services.load_balancer import service as load_balancer_service
+from ringstack.services.load_balancer.fakehost import FakeHost
 from ringstack.services.orchestration.resources.octavia import BASE
 from secretd.secret_api import SecretAPI
 from tests.support.compute_harness import IMAGE
@@ -44,8 +44,8 @@ class BalancerHarness(OrchestrationHarness):
         vault = Vault(directory / "secrets", self.env)
         policy = Policy(secretd.rules.RULES, directory / "policy" / "key-manager.yaml")
         secrets = secretd.service.Service(*common, policy, "node1", vault)
-        policy = Policy(balancerd.rules.RULES, directory / "policy" / "load-balancer.yaml")
-        self.balancers = balancerd.service.Service(
+        policy = Policy(load_balancer_rules.RULES, directory / "policy" / "load-balancer.yaml")
+        self.balancers = load_balancer_service.Service(
             *common,
             policy,
             "node1",
@@ -55,11 +55,11 @@ class BalancerHarness(OrchestrationHarness):
         )
         self.balancer_host = FakeHost(self.balancers)
         authenticate, address = self.app._authenticate, "http://cloud.test:5000"
-        for schema in (secretd.migrations.SCHEMA, balancerd.migrations.SCHEMA):
+        for schema in (secretd.migrations.SCHEMA, load_balancer_migrations.SCHEMA):
             self.run(migrate(self.database, schema))
         self.service.apps.add(
             secretd.app.API.create_app(secrets, authenticate, address),
-            balancerd.app.API.create_app(self.balancers, authenticate, address),
+            load_balancer_app.API.create_app(self.balancers, authenticate, address),
         )
         external = {"network": {"name": "public", "router:external": True}}
         network_id = self.admin("POST", "/networks", external, prefix=NEUTRON).body["network"]["id"]
