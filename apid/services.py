@@ -67,7 +67,7 @@ SERVICES = (
         version_table="block_version",
     ),
     ServiceEntry("network", "networkd", version_table="network_version"),
-    ServiceEntry("key-manager", "secretd", version_table="secret_version"),
+    ServiceEntry("key-manager", "ringstack.services.key_manager", version_table="secret_version"),
     ServiceEntry(
         "compute-api",
         "computed",

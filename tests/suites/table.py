@@ -14,7 +14,7 @@ from typing import NamedTuple
 COMMON = """core/ cli/ apid/ authd/ noded/ ring/ objectd/ store/ proxy/
     pyproject.toml requirements/runtime.txt requirements/dev.txt"""
 COMPUTE = "volume/ blockd/ imaged/ networkd/ computed/"
-SERVICES = f"""{COMPUTE} ringstack/services/load_balancer/ secretd/ ringstack/services/ec2/ guestd/ databased/ sparkd/ metald/ ringstack/services/orchestration/
+SERVICES = f"""{COMPUTE} ringstack/services/load_balancer/ ringstack/services/key_manager/ ringstack/services/ec2/ guestd/ databased/ sparkd/ metald/ ringstack/services/orchestration/
     ringstack/services/telemetry/ ringstack/services/queues/"""
 GUIDES = "docs/guides/ docs/examples/ docs/operations/"
 FIGURES = "docs/reference/conformance"

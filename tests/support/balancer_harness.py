@@ -14,15 +14,15 @@ from core.http.server import Request
 from core.sql.schema_upgrade import migrate
 from networkd.balancer_api import BalancerPortAPI
 from networkd.port_api import PortAPI
+from ringstack.services.key_manager import app as secret_app
+from ringstack.services.key_manager.migrations import SCHEMA as SECRET_SCHEMA
+from ringstack.services.key_manager.rules import POLICY as SECRET_POLICY
+from ringstack.services.key_manager.secret_api import SecretAPI
+from ringstack.services.key_manager.service import Service as SecretService
 from ringstack.services.load_balancer import app, rules
 from ringstack.services.load_balancer.fakehost import FakeHost
 from ringstack.services.load_balancer.migrations import SCHEMA
 from ringstack.services.load_balancer.service import Service
-from secretd import app as secret_app
-from secretd.migrations import SCHEMA as SECRET_SCHEMA
-from secretd.rules import POLICY as SECRET_POLICY
-from secretd.secret_api import SecretAPI
-from secretd.service import Service as SecretService
 from tests.support.identity_harness import Reply, reply_of
 from tests.support.network_harness import Item, NetworkHarness
 

@@ -15,6 +15,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from networkd.balancer_api import BalancerPortAPI
 from networkd.port_api import PortAPI
+from ringstack.services.key_manager.secret_api import SecretAPI
 from ringstack.services.load_balancer.api.discovery import discovery_routes
 from ringstack.services.load_balancer.api.faults import error_response
 from ringstack.services.load_balancer.api.kinds import KINDS, QUOTA
@@ -27,7 +28,6 @@ from ringstack.services.load_balancer.migrations import SCHEMA
 from ringstack.services.load_balancer.rules import POLICY
 from ringstack.services.load_balancer.service import Service
 from ringstack.services.load_balancer.tables.tree import loadbalancer
-from secretd.secret_api import SecretAPI
 
 UNIMPLEMENTED = ("/v2/octavia", "/v2/lbaas/flavorprofiles", "/v2/lbaas/availabilityzoneprofiles")
 

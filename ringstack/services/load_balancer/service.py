@@ -8,7 +8,7 @@ from core.notifier import NotifierRegistry
 from core.service.base import BaseService
 from networkd.balancer_api import BalancerPortAPI
 from networkd.port_api import PortAPI
-from secretd.secret_api import SecretAPI
+from ringstack.services.key_manager.secret_api import SecretAPI
 
 
 @dataclass(frozen=True)

@@ -16,10 +16,10 @@ from core.http.server import Request
 from core.sql import rows
 from core.timestamps import format_seconds
 from dashboard.request_context import PageRequest, Reply
-from secretd import entities, service
-from secretd.certificates import parse_certificate
-from secretd.secret_api import SecretAPI, TlsCertificate
-from secretd.tables import EntityRow, entity
+from ringstack.services.key_manager import entities, service
+from ringstack.services.key_manager.certificates import parse_certificate
+from ringstack.services.key_manager.secret_api import SecretAPI, TlsCertificate
+from ringstack.services.key_manager.tables import EntityRow, entity
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.tls_certificates import self_signed
 

@@ -8,21 +8,21 @@ from typing import Any
 
 import pytest
 
-import secretd.app
-import secretd.migrations
-import secretd.rules
-import secretd.service
 from authd.vault import Vault
 from core.auth.policy import Policy
 from core.sql.schema_upgrade import migrate
 from networkd.balancer_api import BalancerPortAPI
+from ringstack.services.key_manager import app as key_manager_app
+from ringstack.services.key_manager import migrations as key_manager_migrations
+from ringstack.services.key_manager import rules as key_manager_rules
+from ringstack.services.key_manager import service as key_manager_service
+from ringstack.services.key_manager.secret_api import SecretAPI
 from ringstack.services.load_balancer import app as load_balancer_app
 from ringstack.services.load_balancer import migrations as load_balancer_migrations
 from ringstack.services.load_balancer import rules as load_balancer_rules
 from ringstack.services.load_balancer import service as load_balancer_service
 from ringstack.services.load_balancer.fakehost import FakeHost
 from ringstack.services.orchestration.resources.octavia import BASE
-from secretd.secret_api import SecretAPI
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
     OrchestrationHarness,
@@ -42,8 +42,8 @@ class BalancerHarness(OrchestrationHarness):
         super().__init__(directory)
         common = self.env, self.database
         vault = Vault(directory / "secrets", self.env)
-        policy = Policy(secretd.rules.RULES, directory / "policy" / "key-manager.yaml")
-        secrets = secretd.service.Service(*common, policy, "node1", vault)
+        policy = Policy(key_manager_rules.RULES, directory / "policy" / "key-manager.yaml")
+        secrets = key_manager_service.Service(*common, policy, "node1", vault)
         policy = Policy(load_balancer_rules.RULES, directory / "policy" / "load-balancer.yaml")
         self.balancers = load_balancer_service.Service(
             *common,
@@ -55,10 +55,10 @@ class BalancerHarness(OrchestrationHarness):
         )
         self.balancer_host = FakeHost(self.balancers)
         authenticate, address = self.app._authenticate, "http://cloud.test:5000"
-        for schema in (secretd.migrations.SCHEMA, load_balancer_migrations.SCHEMA):
+        for schema in (key_manager_migrations.SCHEMA, load_balancer_migrations.SCHEMA):
             self.run(migrate(self.database, schema))
         self.service.apps.add(
-            secretd.app.API.create_app(secrets, authenticate, address),
+            key_manager_app.API.create_app(secrets, authenticate, address),
             load_balancer_app.API.create_app(self.balancers, authenticate, address),
         )
         external = {"network": {"name": "public", "router:external": True}}

@@ -10,6 +10,7 @@ from core.api.context import RequestContext
 from core.api.fault import bad_request, conflict
 from core.sql import rows
 from core.sql.database import Connection
+from ringstack.services.key_manager.secret_api import TlsCertificate
 from ringstack.services.load_balancer.api import checks
 from ringstack.services.load_balancer.api.faults import invalid, missing
 from ringstack.services.load_balancer.api.kinds import (
@@ -38,7 +39,6 @@ from ringstack.services.load_balancer.db.provisioning import (
 )
 from ringstack.services.load_balancer.service import Service
 from ringstack.services.load_balancer.tables.tree import certificate
-from secretd.secret_api import TlsCertificate
 
 RULES_PER_POLICY_MAX = 50
 CREATIONS_MAX = 1200  # In one request, which holds the database's write lock.

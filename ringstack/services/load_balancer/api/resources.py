@@ -15,6 +15,7 @@ from core.errors import NotFound
 from core.service.base import Component
 from core.sql import rows
 from core.sql.database import Connection
+from ringstack.services.key_manager.secret_api import TlsCertificate
 from ringstack.services.load_balancer.api import bodies, views
 from ringstack.services.load_balancer.api.checks import certificate_references
 from ringstack.services.load_balancer.api.editor import CERTIFICATES_MAX, Editor
@@ -36,7 +37,6 @@ from ringstack.services.load_balancer.db.tree import load_tree
 from ringstack.services.load_balancer.rules import PREFIX
 from ringstack.services.load_balancer.service import Service
 from ringstack.services.load_balancer.tables.tree import LoadBalancerRow
-from secretd.secret_api import TlsCertificate
 
 ROOT = "/v2/lbaas"
 BODY_BYTES_MAX = 1024 * 1024

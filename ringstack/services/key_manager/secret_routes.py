@@ -13,8 +13,8 @@ from core.api.validation import between, closed, length
 from core.json_types import JsonObject
 from core.sql import rows
 from core.timestamps import format_naive_short, parse_time
-from secretd.entities import Entities, Label
-from secretd.tables import EntityRow, entity
+from ringstack.services.key_manager.entities import Entities, Label
+from ringstack.services.key_manager.tables import EntityRow, entity
 
 PAYLOAD_BYTES_MAX = 20_000  # Barbican's default.
 METADATA_ITEMS_MAX = 32

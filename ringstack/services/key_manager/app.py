@@ -14,13 +14,13 @@ from core.service.context import CatalogEntry, ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
 from core.sql import rows
 from core.sql.database import Connection
-from secretd.container_routes import Containers
-from secretd.migrations import SCHEMA
-from secretd.rules import POLICY
-from secretd.secret_api import SecretAPI
-from secretd.secret_routes import Secrets
-from secretd.service import Service
-from secretd.tables import entity
+from ringstack.services.key_manager.container_routes import Containers
+from ringstack.services.key_manager.migrations import SCHEMA
+from ringstack.services.key_manager.rules import POLICY
+from ringstack.services.key_manager.secret_api import SecretAPI
+from ringstack.services.key_manager.secret_routes import Secrets
+from ringstack.services.key_manager.service import Service
+from ringstack.services.key_manager.tables import entity
 
 UNIMPLEMENTED = ("orders", "cas", "quotas", "project-quotas", "secret-stores", "transport_keys")
 

@@ -19,7 +19,7 @@ from core.service.base import BaseService
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
-from secretd.tables import Acl, EntityRow, entity
+from ringstack.services.key_manager.tables import Acl, EntityRow, entity
 
 REFERENCE = re.compile(r"(?:.*/(secret|container)s/)?([0-9a-f-]{36})/?")
 PKCS12_HEADER = re.compile(rb"\x30(\x80|\x82..)\x02\x01\x03", re.DOTALL)  # A sequence, version 3.

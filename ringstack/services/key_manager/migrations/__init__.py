@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from core.sql.database import Schema
-from secretd.tables import metadata
+from ringstack.services.key_manager.tables import metadata
 
 HEAD = "0001"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "secret_version", HEAD)

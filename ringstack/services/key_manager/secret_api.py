@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from core.errors import NotFound
 from core.sql.database import Connection
-from secretd.certificates import TlsCertificate, parse_certificate, unusable
-from secretd.service import Service, is_private
-from secretd.tables import EntityRow
+from ringstack.services.key_manager.certificates import TlsCertificate, parse_certificate, unusable
+from ringstack.services.key_manager.service import Service, is_private
+from ringstack.services.key_manager.tables import EntityRow
 
 __all__ = ["SecretAPI", "TlsCertificate"]
 

@@ -10,8 +10,8 @@ from core.api.paging import by_name
 from core.api.route import Route
 from core.api.validation import closed, length
 from core.json_types import JsonObject
-from secretd.entities import Entities, Label
-from secretd.tables import ContainedSecret, EntityRow, entity
+from ringstack.services.key_manager.entities import Entities, Label
+from ringstack.services.key_manager.tables import ContainedSecret, EntityRow, entity
 
 # The required and the optional secret names of each container type, except `generic`.
 NAMES = {

@@ -20,8 +20,8 @@ from core.sql.database import Connection
 from core.sql.paging import Column, fetch_page
 from core.sql.quota import check_limits
 from core.timestamps import format_naive_short, parse_query_time
-from secretd.service import EntityAcl, Service, is_private
-from secretd.tables import Acl, EntityRow, Kind, entity
+from ringstack.services.key_manager.service import EntityAcl, Service, is_private
+from ringstack.services.key_manager.tables import Acl, EntityRow, Kind, entity
 
 ENTITIES_MAX = 1000  # Of each kind, per project.
 DIALECT = Dialect(10, 100, has_offset=True, default_sort_keys=("created",), default_direction="asc")
