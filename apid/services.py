@@ -98,7 +98,7 @@ SERVICES = (
     ),
     ServiceEntry(
         "database",
-        "databased",
+        "ringstack.services.database",
         requires=("managed-guests",),
         version_table="database_version",
         follows=True,

@@ -49,9 +49,11 @@ SOURCES = {
     "load balancer": Source(
         "/load-balancer", "ringstack.services.load_balancer.tables.tree.loadbalancer"
     ),
-    "database instance": Source("/database", "databased.tables.instance"),
-    "database backup": Source("/database", "databased.tables.backup"),
-    "database configuration": Source("/database", "databased.tables.configuration"),
+    "database instance": Source("/database", "ringstack.services.database.tables.instance"),
+    "database backup": Source("/database", "ringstack.services.database.tables.backup"),
+    "database configuration": Source(
+        "/database", "ringstack.services.database.tables.configuration"
+    ),
     "stack": Source("/orchestration", "ringstack.services.orchestration.tables.stack.stack"),
     "alarm": Source("/alarming", "ringstack.services.telemetry.tables.alarm.alarm"),
     "project": Source("/identity", "authd.tables.project.project", "id"),

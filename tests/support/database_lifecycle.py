@@ -11,13 +11,13 @@ from typing import Any
 import sqlalchemy as sa
 from cryptography import x509
 
-import databased.app
 from computed.tables.host import server_group
 from core.json_types import JsonObject
 from core.sql import rows
-from databased import tables
-from databased.service import Service
 from networkd.tables.router import floatingip
+from ringstack.services.database import app as database_app
+from ringstack.services.database import tables
+from ringstack.services.database.service import Service
 from tests.support.guest_harness import NETWORK, PROJECTS, GuestHarness
 from tests.support.identity_harness import Reply
 
@@ -52,7 +52,7 @@ class LifecycleHarness(GuestHarness):
     Every wait checks that no replica set has had two writable primaries.
     """
 
-    definitions = (databased.app.DEFINITION,)
+    definitions = (database_app.DEFINITION,)
 
     def __init__(self, directory: Path) -> None:
         self.engines: dict[str, ModelEngine] = {}

@@ -15,9 +15,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from databased.datastores import DATASTORES, Parameter
 from guestd.agent.database_engine import digest
 from guestd.agent.database_state import ObservedState
+from ringstack.services.database.datastores import DATASTORES, Parameter
 from tests.support.engine_cloud import until
 from tests.support.engine_lab import ENVIRONMENT, ROOT_PASSWORD, ApplyError, Guest, Lab, run
 

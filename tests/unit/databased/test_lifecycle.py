@@ -11,11 +11,11 @@ import pytest
 from blockd.tables.backup import backup as block_backup
 from blockd.tables.volume import volume
 from core.timestamps import SECOND_US, format_microseconds, format_naive, format_seconds
-from databased import tables
-from databased.datastores import GIB
-from databased.lifecycle.history import fair_limit
 from networkd.tables.router import floatingip
 from networkd.tables.security_group import security_group_rule
+from ringstack.services.database import tables
+from ringstack.services.database.datastores import GIB
+from ringstack.services.database.lifecycle.history import fair_limit
 from ringstack.services.telemetry.accounting.billable_resources import billable_resources
 from tests.support.database_lifecycle import LifecycleHarness
 from tests.support.guest_harness import PROJECTS

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from databased import tables
+from ringstack.services.database import tables
 from tests.support.compute_harness import Killed
 from tests.support.database_lifecycle import LifecycleHarness
 
@@ -29,7 +29,10 @@ class CrashAfterEachCommit(LifecycleHarness):
 
     async def _crash(self) -> None:
         task = asyncio.current_task()
-        if task in self._tasks and "databased" in task.get_coro().cr_code.co_filename:  # type: ignore[union-attr]
+        if (
+            task in self._tasks
+            and "services/database/lifecycle" in task.get_coro().cr_code.co_filename
+        ):  # type: ignore[union-attr]
             raise Killed
 
     def wait(self, seconds: float) -> None:

@@ -11,10 +11,10 @@ from unittest.mock import ANY
 import pytest
 import yaml
 
-import databased.app
 from core.json_types import JsonObject
-from databased import datastores
-from databased.api import accounts
+from ringstack.services.database import app as database_app
+from ringstack.services.database import datastores
+from ringstack.services.database.api import accounts
 from tests.support.guest_harness import NETWORK, PROJECTS, GuestHarness
 
 SHOP = {"name": "shop"}
@@ -30,7 +30,7 @@ NEW = {
 class Trove(GuestHarness):
     """A cloud whose agents apply each desired state at once."""
 
-    definitions = (databased.app.DEFINITION,)
+    definitions = (database_app.DEFINITION,)
     main = ""  # The path of an ACTIVE PostgreSQL instance.
     applied: dict[str, JsonObject]  # The last desired state of each instance.
     tombstones: dict[str, JsonObject]  # Those that the agents have received, by ID.
@@ -281,7 +281,7 @@ def test_other_projects_and_readers_change_nothing(trove: Trove) -> None:
         "backups": trove.send(202, "POST /backups", backup)["backup"]["id"],
         "configurations": trove.send(200, "POST /configurations", group)["configuration"]["id"],
     }
-    text = (resources.files("databased") / "access.yaml").read_text()
+    text = (resources.files("ringstack.services.database") / "access.yaml").read_text()
     for collection, resource_id in ids.items():
         text = text.replace(f"{collection}/victim", f"{collection}/{resource_id}")
         trove.send(404, f"GET /{collection}/{resource_id}", who="other")

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-import databased.app
+from ringstack.services.database import app as database_app
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources.base import IN_PLACE, REPLACE
 from ringstack.services.orchestration.resources.trove import Instance
@@ -38,7 +38,7 @@ PROPERTIES: dict[str, Any] = {
 class DatabaseHarness(GuestHarness, OrchestrationHarness):
     """A harness whose database guests apply every change."""
 
-    definitions = (databased.app.DEFINITION,)
+    definitions = (database_app.DEFINITION,)
 
     def finish(self, looks: int = 100) -> None:
         for _ in range(looks):

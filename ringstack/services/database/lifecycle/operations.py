@@ -2,7 +2,7 @@
 
 Each function runs in the caller's `Database.shared_transaction`, after the caller has authorized
 the request and validated its body. It checks states and quotas, and records the operation, which
-`databased.lifecycle.reconciler` completes. Errors are `Fault` with Trove's status (422 if the
+`ringstack.services.database.lifecycle.reconciler` completes. Errors are `Fault` with Trove's status (422 if the
 instance is not ready), `OverQuota`, and the `Refused` errors of lower services.
 """
 
@@ -17,14 +17,21 @@ from core.sql import rows
 from core.sql.database import Connection, after_commit
 from core.sql.table import Partial
 from core.timestamps import SECOND_US, format_naive, format_seconds
-from databased import tables
-from databased.lifecycle import records, resources
-from databased.lifecycle.health import is_reporting, service_fault
-from databased.service import Service
-from databased.tables import QUOTA, BackupRow, Catalog, DatabaseRow, InstanceRow, UserRow
 from guestd.agent.database_state import Tombstone
 from guestd.contract import Guest, GuestImage
 from networkd.db import quotas as network_quotas
+from ringstack.services.database import tables
+from ringstack.services.database.lifecycle import records, resources
+from ringstack.services.database.lifecycle.health import is_reporting, service_fault
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import (
+    QUOTA,
+    BackupRow,
+    Catalog,
+    DatabaseRow,
+    InstanceRow,
+    UserRow,
+)
 
 READY = ("ACTIVE", "RESTART_REQUIRED")
 # The operations whose last step only waits for the engine, so that a remedy may replace them.

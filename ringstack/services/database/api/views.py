@@ -10,15 +10,15 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.timestamps import SECOND_US, TimeFormat, format_seconds
-from databased import tables
-from databased.api.common import links
-from databased.api.offerings import stable_id
-from databased.datastores import DATASTORES, GIB
-from databased.lifecycle import operations
-from databased.lifecycle.health import is_reporting, observed_state, service_fault
-from databased.service import Service
-from databased.tables import BackupRow, InstanceRow
 from guestd.contract import Guest
+from ringstack.services.database import tables
+from ringstack.services.database.api.common import links
+from ringstack.services.database.api.offerings import stable_id
+from ringstack.services.database.datastores import DATASTORES, GIB
+from ringstack.services.database.lifecycle import operations
+from ringstack.services.database.lifecycle.health import is_reporting, observed_state, service_fault
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import BackupRow, InstanceRow
 
 format_time = TimeFormat("seconds")  # Gophercloud rejects a zone.
 

@@ -9,11 +9,11 @@ from functools import cached_property
 import msgspec
 
 from core.json_types import JsonObject
-from databased.datastores import DATASTORES
-from databased.lifecycle.health import observed_state
-from databased.tables import Catalog, InstanceRow
 from guestd.agent.database_state import DesiredState, ObservedState, Role
 from guestd.contract import Guest, Ingress
+from ringstack.services.database.datastores import DATASTORES
+from ringstack.services.database.lifecycle.health import observed_state
+from ringstack.services.database.tables import Catalog, InstanceRow
 
 
 @dataclass(frozen=True)

@@ -12,14 +12,19 @@ from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
 from core.timestamps import format_seconds
-from databased import tables
-from databased.lifecycle import backups, operations, records, resources
-from databased.lifecycle.desired import Member, ReplicaSet, desired_state, ingress_rules
-from databased.lifecycle.plan import Action
-from databased.service import Service
-from databased.tables import InstanceRow, backup, instance
 from guestd.contract import Guest, GuestRequest
 from networkd.tables.router import floatingip
+from ringstack.services.database import tables
+from ringstack.services.database.lifecycle import backups, operations, records, resources
+from ringstack.services.database.lifecycle.desired import (
+    Member,
+    ReplicaSet,
+    desired_state,
+    ingress_rules,
+)
+from ringstack.services.database.lifecycle.plan import Action
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import InstanceRow, backup, instance
 
 
 async def _read_member(db: Connection, row: InstanceRow, guest: Guest | None) -> Member:

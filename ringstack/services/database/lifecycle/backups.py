@@ -10,11 +10,11 @@ from blockd.tables.volume import volume
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
-from databased.lifecycle import records, resources
-from databased.lifecycle.operations import RUNNING_BACKUP
-from databased.lifecycle.plan import BackupKind, BackupState, next_backup_action
-from databased.service import Service
-from databased.tables import BackupRow, backup, instance
+from ringstack.services.database.lifecycle import records, resources
+from ringstack.services.database.lifecycle.operations import RUNNING_BACKUP
+from ringstack.services.database.lifecycle.plan import BackupKind, BackupState, next_backup_action
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import BackupRow, backup, instance
 
 BLOCK_BACKUPS = f"{resources.VOLUME_API}/backups"
 IS_OBSOLETE = backup.c.status.in_(("FAILED", "DELETING")) & (backup.c.stored_id != "")

@@ -11,18 +11,18 @@ from core.api.validation import InvalidField
 from core.api.visibility import is_visible
 from core.sql.database import Connection
 from core.timestamps import parse_time
-from databased import tables
-from databased.api import bodies
-from databased.api.accounts import database_rows, user_rows
-from databased.api.common import in_project
-from databased.api.configurations import check_attachable
-from databased.api.offerings import find_flavor, find_version, versions
-from databased.lifecycle.operations import NewInstance
-from databased.lifecycle.resources import find_volume_type
-from databased.service import Service
-from databased.tables import BackupRow, InstanceRow
 from guestd.contract import GuestImage
 from networkd.db import networks
+from ringstack.services.database import tables
+from ringstack.services.database.api import bodies
+from ringstack.services.database.api.accounts import database_rows, user_rows
+from ringstack.services.database.api.common import in_project
+from ringstack.services.database.api.configurations import check_attachable
+from ringstack.services.database.api.offerings import find_flavor, find_version, versions
+from ringstack.services.database.lifecycle.operations import NewInstance
+from ringstack.services.database.lifecycle.resources import find_volume_type
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import BackupRow, InstanceRow
 
 DEFAULT_NETWORKS = frozenset({"private", "default", "auto_allocated_network"})
 

@@ -14,10 +14,10 @@ import sqlalchemy as sa
 
 from core.errors import NotFound, RingstackError
 from core.sql import rows
-from databased.datastores import GIB, MIB
-from databased.lifecycle.operations import restore_window
-from databased.service import Service
-from databased.tables import QUOTA, InstanceRow, instance
+from ringstack.services.database.datastores import GIB, MIB
+from ringstack.services.database.lifecycle.operations import restore_window
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import QUOTA, InstanceRow, instance
 from volume.contract import VolumeInfo
 
 log = logging.getLogger("ringstack.database")

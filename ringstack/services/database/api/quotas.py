@@ -9,9 +9,9 @@ from core.api.route import Route
 from core.api.validation import validate
 from core.json_types import JsonObject
 from core.service.base import Component
-from databased.api.bodies import QuotaBody
-from databased.service import Service
-from databased.tables import QUOTA
+from ringstack.services.database.api.bodies import QuotaBody
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import QUOTA
 
 
 class Quotas(Component[Service]):

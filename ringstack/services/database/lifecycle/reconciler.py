@@ -17,12 +17,12 @@ from core.errors import Refused, RingstackError
 from core.sql import rows
 from core.sql.database import Connection
 from core.timestamps import SECOND_US
-from databased.lifecycle import backups
-from databased.lifecycle.instances import Executor, read_replica_set
-from databased.lifecycle.operations import RUNNING_BACKUP
-from databased.lifecycle.plan import Planner
-from databased.service import Service
-from databased.tables import backup, instance
+from ringstack.services.database.lifecycle import backups
+from ringstack.services.database.lifecycle.instances import Executor, read_replica_set
+from ringstack.services.database.lifecycle.operations import RUNNING_BACKUP
+from ringstack.services.database.lifecycle.plan import Planner
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import backup, instance
 
 log = logging.getLogger("ringstack.database")
 

@@ -22,9 +22,10 @@ from core.service.base import Component
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Table
-from databased import datastores, tables
-from databased.api import bodies
-from databased.api.bodies import (
+from guestd.agent.database_state import ANY_HOST, ROOT_USER, Tombstone
+from ringstack.services.database import datastores, tables
+from ringstack.services.database.api import bodies
+from ringstack.services.database.api.bodies import (
     ACCOUNTS_MAX,
     GRANTS_MAX,
     DatabaseList,
@@ -32,13 +33,17 @@ from databased.api.bodies import (
     UserChanges,
     UserList,
 )
-from databased.api.common import authorized, list_by_name, rejecting, wait_for_agents
-from databased.datastores import DATASTORES
-from databased.lifecycle import operations, records
-from databased.lifecycle.health import observed_state
-from databased.service import Service
-from databased.tables import DatabaseRow, InstanceRow, UserRow
-from guestd.agent.database_state import ANY_HOST, ROOT_USER, Tombstone
+from ringstack.services.database.api.common import (
+    authorized,
+    list_by_name,
+    rejecting,
+    wait_for_agents,
+)
+from ringstack.services.database.datastores import DATASTORES
+from ringstack.services.database.lifecycle import operations, records
+from ringstack.services.database.lifecycle.health import observed_state
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import DatabaseRow, InstanceRow, UserRow
 
 
 def database_rows(engine: str, entries: Sequence[bodies.DatabaseBody]) -> list[DatabaseRow]:

@@ -11,10 +11,10 @@ from core.errors import NotFound
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from databased.service import Service
-from databased.tables import BackupRow, InstanceRow
 from networkd.tables.port import port
 from networkd.tables.router import router
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import BackupRow, InstanceRow
 
 VOLUME_API = "/volume/v3"
 FLOATING_IPS = "/network/v2.0/floatingips"

@@ -27,9 +27,9 @@ from core.sql.database import Connection
 from core.sql.paging import Page, SortKey, fetch_page, slice_page
 from core.sql.rows import Condition
 from core.sql.table import Table
-from databased.lifecycle import health, plan
-from databased.lifecycle.instances import read_replica_set
-from databased.service import Service
+from ringstack.services.database.lifecycle import health, plan
+from ringstack.services.database.lifecycle.instances import read_replica_set
+from ringstack.services.database.service import Service
 
 ROOT = "v1.0"
 DIALECT = Dialect()
@@ -66,7 +66,7 @@ def with_trove_statuses(route: Route) -> Route:
 
 @contextmanager
 def rejecting(status: int = 400) -> Iterator[None]:
-    """Convert the ValueError of a check in `databased.datastores` to a Fault."""
+    """Convert the ValueError of a check in `ringstack.services.database.datastores` to a Fault."""
     try:
         yield
     except ValueError as error:

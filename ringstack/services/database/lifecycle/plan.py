@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from typing import Any, Literal
 
 from core.timestamps import SECOND_US
-from databased.lifecycle.desired import Member, ReplicaSet, digest
-from databased.lifecycle.health import is_reporting
-from databased.lifecycle.operations import DAY_US, READY, RUNNING_BACKUP
-from databased.lifecycle.records import REPLICATION_FAULT, STEP_DEADLINE_S
-from databased.tables import BackupRow
+from ringstack.services.database.lifecycle.desired import Member, ReplicaSet, digest
+from ringstack.services.database.lifecycle.health import is_reporting
+from ringstack.services.database.lifecycle.operations import DAY_US, READY, RUNNING_BACKUP
+from ringstack.services.database.lifecycle.records import REPLICATION_FAULT, STEP_DEADLINE_S
+from ringstack.services.database.tables import BackupRow
 
 CERTIFICATE_RENEWAL_US = 30 * DAY_US
 # The time in which the agent of a new, empty instance may recover from its first error. A copy has

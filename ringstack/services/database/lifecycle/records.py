@@ -11,8 +11,16 @@ from core.sql import rows
 from core.sql.database import Connection, after_commit, changed
 from core.sql.table import Partial
 from core.timestamps import SECOND_US
-from databased.service import Service
-from databased.tables import BILLED_KINDS, Catalog, InstanceRow, database, history, instance, user
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import (
+    BILLED_KINDS,
+    Catalog,
+    InstanceRow,
+    database,
+    history,
+    instance,
+    user,
+)
 
 STEP_DEADLINE_S = 1800
 REPLICATION_FAULT = "The replica has stopped following its source. Create a new replica. "

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from core.sql.database import Schema
-from databased.tables import metadata
+from ringstack.services.database.tables import metadata
 
 HEAD = "0002"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "database_version", HEAD)

@@ -11,14 +11,26 @@ from core.service.base import Component
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
-from databased.api.bodies import ConfigurationBody
-from databased.api.common import authorized, in_project, list_rows, rejecting, wait_for_agents
-from databased.api.offerings import find_version, stable_id
-from databased.api.views import format_time
-from databased.datastores import DATASTORES, check_setting
-from databased.lifecycle import operations
-from databased.service import Service
-from databased.tables import QUOTA, ConfigurationRow, InstanceRow, configuration, instance
+from ringstack.services.database.api.bodies import ConfigurationBody
+from ringstack.services.database.api.common import (
+    authorized,
+    in_project,
+    list_rows,
+    rejecting,
+    wait_for_agents,
+)
+from ringstack.services.database.api.offerings import find_version, stable_id
+from ringstack.services.database.api.views import format_time
+from ringstack.services.database.datastores import DATASTORES, check_setting
+from ringstack.services.database.lifecycle import operations
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import (
+    QUOTA,
+    ConfigurationRow,
+    InstanceRow,
+    configuration,
+    instance,
+)
 
 
 async def check_attachable(db: Connection, group_id: str, project_id: str, engine: str) -> None:

@@ -19,22 +19,22 @@ from core.service.context import CatalogEntry, ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
 from core.sql import rows
 from core.sql.database import Connection
-from databased import tables
-from databased.api.accounts import Accounts
-from databased.api.backups import Backups
-from databased.api.common import ROOT, error_response, with_trove_statuses
-from databased.api.configurations import Configurations
-from databased.api.instances import Instances
-from databased.api.offerings import Offerings
-from databased.api.quotas import Quotas
-from databased.lifecycle.history import enforce_forever
-from databased.lifecycle.operations import delete_project_data
-from databased.lifecycle.reconciler import reconcile_forever
-from databased.migrations import SCHEMA
-from databased.rules import POLICY
-from databased.service import Service
 from guestd.guest_api import GuestAPI
 from networkd.port_api import PortAPI
+from ringstack.services.database import tables
+from ringstack.services.database.api.accounts import Accounts
+from ringstack.services.database.api.backups import Backups
+from ringstack.services.database.api.common import ROOT, error_response, with_trove_statuses
+from ringstack.services.database.api.configurations import Configurations
+from ringstack.services.database.api.instances import Instances
+from ringstack.services.database.api.offerings import Offerings
+from ringstack.services.database.api.quotas import Quotas
+from ringstack.services.database.lifecycle.history import enforce_forever
+from ringstack.services.database.lifecycle.operations import delete_project_data
+from ringstack.services.database.lifecycle.reconciler import reconcile_forever
+from ringstack.services.database.migrations import SCHEMA
+from ringstack.services.database.rules import POLICY
+from ringstack.services.database.service import Service
 
 MISMATCH = "The project in the URL is not the project of the token."
 PATHS = ProjectPaths(f"/{ROOT}", "tenant_id", MISMATCH, mismatch_status=403)

@@ -14,15 +14,21 @@ from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.service.base import Component
 from core.sql.database import Connection
-from databased.api import accounts, creation
-from databased.api.bodies import InstanceChanges, NewInstance, Rebuild, Resize, Schedule
-from databased.api.common import authorized, list_rows, wait_for_agents
-from databased.api.configurations import check_attachable
-from databased.api.offerings import find_flavor, find_version
-from databased.api.views import instance_views
-from databased.lifecycle import operations
-from databased.service import Service
-from databased.tables import InstanceRow, instance
+from ringstack.services.database.api import accounts, creation
+from ringstack.services.database.api.bodies import (
+    InstanceChanges,
+    NewInstance,
+    Rebuild,
+    Resize,
+    Schedule,
+)
+from ringstack.services.database.api.common import authorized, list_rows, wait_for_agents
+from ringstack.services.database.api.configurations import check_attachable
+from ringstack.services.database.api.offerings import find_flavor, find_version
+from ringstack.services.database.api.views import instance_views
+from ringstack.services.database.lifecycle import operations
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import InstanceRow, instance
 
 Operation = Callable[[Connection, Service, InstanceRow], Awaitable[None]]
 MGMT = "ringstack:mgmt"

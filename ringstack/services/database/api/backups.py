@@ -9,13 +9,13 @@ from core.json_types import JsonObject
 from core.service.base import Component
 from core.sql.database import Connection
 from core.sql.rows import Condition
-from databased.api.bodies import NewBackup
-from databased.api.common import authorized, in_project, list_rows, missing
-from databased.api.offerings import find_engine
-from databased.api.views import backup_view
-from databased.lifecycle import operations
-from databased.service import Service
-from databased.tables import BackupRow, backup, instance
+from ringstack.services.database.api.bodies import NewBackup
+from ringstack.services.database.api.common import authorized, in_project, list_rows, missing
+from ringstack.services.database.api.offerings import find_engine
+from ringstack.services.database.api.views import backup_view
+from ringstack.services.database.lifecycle import operations
+from ringstack.services.database.service import Service
+from ringstack.services.database.tables import BackupRow, backup, instance
 
 
 class Backups(Component[Service]):

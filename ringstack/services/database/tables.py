@@ -9,8 +9,8 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.quota import UNLIMITED, Quota, quota_table
 from core.sql.table import Id, Indexed, Name, Text, column, define_table, new_metadata, reference
-from databased.datastores import GIB
 from guestd.agent.database_state import Tombstone
+from ringstack.services.database.datastores import GIB
 
 InstanceKey = Annotated[str, reference("database_instance.id", primary_key=True)]
 NameKey = Annotated[Name, column(primary_key=True)]
@@ -21,7 +21,7 @@ class InstanceRow(TypedDict):
 
     Attributes:
         status: Trove's status, as the API shows it.
-        step: The current step of the operation in progress (`databased.lifecycle.plan`), or "".
+        step: The current step of the operation in progress (`ringstack.services.database.lifecycle.plan`), or "".
         deadline_us: The time at which `step` fails.
         target: The parameters of the operation in progress.
         fault: The reason why the last operation failed, or "".
@@ -242,6 +242,6 @@ DEFAULTS = {
     "ram": UNLIMITED,
     "backups": 50,
     "configurations": 50,
-    "history": 40,  # In GB. `databased.lifecycle.history` enforces it; it rejects no request.
+    "history": 40,  # In GB. `ringstack.services.database.lifecycle.history` enforces it; it rejects no request.
 }
 QUOTA = Quota(limits, DEFAULTS, _usage)
