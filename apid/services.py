@@ -105,7 +105,7 @@ SERVICES = (
     ),
     ServiceEntry(
         "data-processing",
-        "sparkd",
+        "ringstack.services.spark",
         requires=("managed-guests",),
         version_table="spark_version",
         follows=True,

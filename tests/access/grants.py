@@ -31,12 +31,12 @@ from core.sql import rows
 from core.timestamps import format_seconds
 from ringstack.services.ec2 import instance_metadata
 from ringstack.services.ec2.tables import record
+from ringstack.services.spark import roles
+from ringstack.services.spark.tables import job_run
 from ringstack.services.telemetry.alarms import alarms, notifier
 from ringstack.services.telemetry.alarms.evaluation import Decision
 from ringstack.services.telemetry.service import Service as MeterService
 from ringstack.services.telemetry.tables.alarm import alarm_job
-from sparkd import roles
-from sparkd.tables import job_run
 from tests.access.tenants import PASSWORD, Tenants
 from tests.support.console_harness import ConsoleUser
 from tests.support.iam_harness import document_of

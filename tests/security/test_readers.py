@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from sparkd.tables import job_run
+from ringstack.services.spark.tables import job_run
 from tests.access.matrix import READER_ROWS
 from tests.access.tenants import Tenants
 from tests.access.victim_resources import PLACEHOLDER

@@ -12,7 +12,6 @@ from botocore import UNSIGNED
 from botocore.awsrequest import AWSResponse
 from botocore.config import Config
 
-import sparkd.app
 from authd.accounts import members, policies
 from authd.credential.access_keys import cached_key_lookup
 from authd.identity_api import IdentityAPI
@@ -23,8 +22,9 @@ from core.sql.database import Connection
 from networkd.tables.network import network
 from proxy.s3 import upload_journal
 from ring.policy import Policy
-from sparkd.roles import PRINCIPAL
-from sparkd.tables import FINAL_STATES
+from ringstack.services.spark import app as spark_app
+from ringstack.services.spark.roles import PRINCIPAL
+from ringstack.services.spark.tables import FINAL_STATES
 from store.contract import Store
 from store.record import ListQuery
 from tests.model.memory_store import MemoryStore
@@ -88,7 +88,7 @@ def aws_response(request: Any, status: int, headers: Any, body: bytes) -> AWSRes
 class SparkHarness(GuestHarness):
     """A cloud with the role `role_arn`, and `emr`, a client of the project's administrator."""
 
-    definitions = (sparkd.app.DEFINITION,)
+    definitions = (spark_app.DEFINITION,)
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)

@@ -19,7 +19,7 @@ from guestd.agent import spark, spark_config, spark_logs
 from guestd.agent.engine import Machine
 from guestd.agent.spark_logs import Log
 from guestd.agent.spark_state import SparkObserved
-from sparkd.submit_parameters import DEFAULTS
+from ringstack.services.spark.submit_parameters import DEFAULTS
 
 KEY = {"access_key_id": "a", "secret_access_key": "s", "session_token": "t", "expires_s": 60}
 DESIRED: dict[str, Any] = {

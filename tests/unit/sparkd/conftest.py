@@ -8,7 +8,7 @@ import pytest
 import sqlalchemy as sa
 
 from core.sql import rows
-from sparkd.tables import QUOTA, application, job_run
+from ringstack.services.spark.tables import QUOTA, application, job_run
 from tests.support.guest_harness import PROJECTS
 from tests.support.spark_harness import SparkHarness, runs_until_cancelled
 

@@ -18,7 +18,7 @@ from core.http.server import Request
 from core.rpc.service_server import read_response_body, request_of
 from core.rpc.service_wire import CallHead
 from proxy.iam_relay import IamRelay
-from sparkd.api.routes import OPERATIONS
+from ringstack.services.spark.api.routes import OPERATIONS
 from tests.support.ec2_client import _session, error_code
 from tests.support.guest_harness import PROJECTS
 from tests.support.spark_harness import CLUSTER, PREFIX, SparkHarness, aws_response

@@ -9,8 +9,8 @@ import pytest
 
 from authd.identity import users
 from core.errors import Unavailable
-from sparkd import roles
-from sparkd.tables import application, job_run
+from ringstack.services.spark import roles
+from ringstack.services.spark.tables import application, job_run
 from tests.support.guest_harness import PROJECTS
 from tests.support.spark_harness import CLUSTER, PREFIX, SparkHarness, observed, succeeds
 

@@ -6,7 +6,11 @@ import re
 
 import pytest
 
-from sparkd.submit_parameters import InvalidSubmission, ServerSize, parse_submission
+from ringstack.services.spark.submit_parameters import (
+    InvalidSubmission,
+    ServerSize,
+    parse_submission,
+)
 
 SCRIPT = "s3://bucket/job.py"
 

@@ -10,8 +10,8 @@ import sqlalchemy as sa
 
 from core.errors import RingstackError
 from core.sql import rows
-from sparkd.service import Service
-from sparkd.tables import UNFINISHED, application, job_run
+from ringstack.services.spark.service import Service
+from ringstack.services.spark.tables import UNFINISHED, application, job_run
 
 log = logging.getLogger("ringstack.spark")
 
@@ -56,7 +56,7 @@ class Loop:
 
     async def _advance(self, run_id: str) -> bool:
         # Imported late, so that a cloud without job runs does not load the S3 handlers.
-        from sparkd.reconciler import advance
+        from ringstack.services.spark.reconciler import advance
 
         try:
             return await advance(self._service, run_id, self._watched_since_us)

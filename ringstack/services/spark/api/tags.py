@@ -10,9 +10,9 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Table
-from sparkd.api import bodies
-from sparkd.service import Service
-from sparkd.tables import ResourceRow, application, job_run
+from ringstack.services.spark.api import bodies
+from ringstack.services.spark.service import Service
+from ringstack.services.spark.tables import ResourceRow, application, job_run
 
 
 async def show(service: Service, call: ApiRequest) -> JsonObject:

@@ -11,7 +11,7 @@ from guestd.agent.spark_state import SparkObserved
 from guestd.contract import Guest
 
 if TYPE_CHECKING:
-    from sparkd.tables import RunRow
+    from ringstack.services.spark.tables import RunRow
 
 MINUTE_US = 60_000_000
 START_US = 45 * MINUTE_US  # Long enough for emulated guests.

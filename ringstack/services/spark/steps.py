@@ -14,10 +14,10 @@ from core.sql.database import Connection
 from core.sql.table import Partial
 from guestd.agent.spark_state import PORT_MAX, PORT_MIN, Role, SparkDesired
 from guestd.contract import GuestImage, GuestRequest, Ingress
-from sparkd import capacity, roles
-from sparkd.decisions import RELEASE_US, START_US, STOP_US, Facts, Step, output_of
-from sparkd.service import Service
-from sparkd.tables import RunRow, application, job_run
+from ringstack.services.spark import capacity, roles
+from ringstack.services.spark.decisions import RELEASE_US, START_US, STOP_US, Facts, Step, output_of
+from ringstack.services.spark.service import Service
+from ringstack.services.spark.tables import RunRow, application, job_run
 
 NETWORK_API = "/network/v2.0"
 CIDR = "10.254.0.0/24"  # Each run's network is isolated, so all of them use one range.

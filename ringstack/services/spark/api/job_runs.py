@@ -6,13 +6,13 @@ from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.json_types import JsonObject
 from core.timestamps import SECOND_US, parse_query_time
-from sparkd import steps
-from sparkd.api import resources
-from sparkd.api.resources import get_run, pick
-from sparkd.decisions import output_of
-from sparkd.rules import READ_SECRETS
-from sparkd.service import Service
-from sparkd.tables import FINAL_STATES, RunRow, job_run
+from ringstack.services.spark import steps
+from ringstack.services.spark.api import resources
+from ringstack.services.spark.api.resources import get_run, pick
+from ringstack.services.spark.decisions import output_of
+from ringstack.services.spark.rules import READ_SECRETS
+from ringstack.services.spark.service import Service
+from ringstack.services.spark.tables import FINAL_STATES, RunRow, job_run
 
 STATES = ("SUBMITTED", "QUEUED", "PENDING", "SCHEDULED", "RUNNING", "CANCELLING", *FINAL_STATES)
 

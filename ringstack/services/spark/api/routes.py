@@ -13,9 +13,9 @@ from core.api.query_protocol import QueryFault
 from core.api.route import Route
 from core.http.server import Response
 from core.service.quota_routes import QuotaRoutes
-from sparkd.rules import CHANGE, READ, READ_SECRETS
-from sparkd.service import Service
-from sparkd.tables import QUOTA
+from ringstack.services.spark.rules import CHANGE, READ, READ_SECRETS
+from ringstack.services.spark.service import Service
+from ringstack.services.spark.tables import QUOTA
 
 BODY_BYTES_MAX = 128 * 1024
 APPLICATION = "/applications/{application_id}"
@@ -82,7 +82,9 @@ async def _handle(service: Service, operation: str, call: ApiRequest) -> Any:
             raise bad_request(f"The parameter {name[:80]} of {operation} is not supported.")
     # Imported late, so that a cloud that does not use the API does not load its handlers.
     module, function = handler.split(".")
-    return await getattr(importlib.import_module(f"sparkd.api.{module}"), function)(service, call)
+    return await getattr(
+        importlib.import_module(f"ringstack.services.spark.api.{module}"), function
+    )(service, call)
 
 
 def routes_of(service: Service) -> list[Route]:

@@ -17,13 +17,21 @@ from core.sql.database import Connection
 from guestd.contract import GuestImage
 from proxy.s3.upload_journal import GRANT_PREFIX
 from ringstack.services.ec2.actions.instance_profiles import may_pass_role
-from sparkd import capacity, roles
-from sparkd.api import applications, bodies, resources
-from sparkd.rules import PASS_ROLE
-from sparkd.service import Service
-from sparkd.steps import secret_name
-from sparkd.submit_parameters import ServerSize, parse_submission
-from sparkd.tables import QUOTA, ApplicationRow, Plan, RunRow, Server, job_run, size_of
+from ringstack.services.spark import capacity, roles
+from ringstack.services.spark.api import applications, bodies, resources
+from ringstack.services.spark.rules import PASS_ROLE
+from ringstack.services.spark.service import Service
+from ringstack.services.spark.steps import secret_name
+from ringstack.services.spark.submit_parameters import ServerSize, parse_submission
+from ringstack.services.spark.tables import (
+    QUOTA,
+    ApplicationRow,
+    Plan,
+    RunRow,
+    Server,
+    job_run,
+    size_of,
+)
 
 TIMEOUT_MINUTES = 720
 FINISHED_MAX = 1000  # For each project.

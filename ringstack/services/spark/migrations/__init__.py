@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from core.sql.database import Schema
-from sparkd.tables import metadata
+from ringstack.services.spark.tables import metadata
 
 HEAD = "0001"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "spark_version", HEAD)

@@ -10,13 +10,18 @@ from core.service.definition import ApiDefinition, ServiceDefinition
 from core.sql import rows
 from core.sql.database import Connection
 from guestd.guest_api import GuestAPI
-from sparkd import roles, steps
-from sparkd.api.routes import BODY_BYTES_MAX, error_response, quota_routes_of, routes_of
-from sparkd.loop import run_forever
-from sparkd.migrations import SCHEMA
-from sparkd.rules import POLICY
-from sparkd.service import Service
-from sparkd.tables import QUOTA, application, job_run, unfinished_runs
+from ringstack.services.spark import roles, steps
+from ringstack.services.spark.api.routes import (
+    BODY_BYTES_MAX,
+    error_response,
+    quota_routes_of,
+    routes_of,
+)
+from ringstack.services.spark.loop import run_forever
+from ringstack.services.spark.migrations import SCHEMA
+from ringstack.services.spark.rules import POLICY
+from ringstack.services.spark.service import Service
+from ringstack.services.spark.tables import QUOTA, application, job_run, unfinished_runs
 from store.contract import Store
 
 

@@ -13,11 +13,11 @@ from core.sql import rows
 from core.sql.database import Connection
 from proxy.access.principal import ACCOUNT_PREFIX
 from proxy.s3 import upload_cleanup, upload_journal
-from sparkd import capacity
-from sparkd.decisions import Facts, Step, decide, failure
-from sparkd.service import Service
-from sparkd.steps import Transaction
-from sparkd.tables import (
+from ringstack.services.spark import capacity
+from ringstack.services.spark.decisions import Facts, Step, decide, failure
+from ringstack.services.spark.service import Service
+from ringstack.services.spark.steps import Transaction
+from ringstack.services.spark.tables import (
     QUOTA,
     RunRow,
     application,

@@ -14,8 +14,8 @@ from core.timestamps import SECOND_US
 from guestd.agent.spark_state import Credentials
 from proxy.access.identity_policy import trusts_service
 from proxy.access.policy import parse_trust
-from sparkd.service import Service
-from sparkd.tables import RunRow, job_run
+from ringstack.services.spark.service import Service
+from ringstack.services.spark.tables import RunRow, job_run
 
 PRINCIPAL = "emr-serverless.amazonaws.com"
 SESSION_S = 6 * 3600

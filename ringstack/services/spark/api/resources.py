@@ -17,9 +17,15 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Table
 from core.timestamps import SECOND_US
-from sparkd.rules import READ_SECRETS
-from sparkd.service import Service
-from sparkd.tables import ApplicationRow, ResourceRow, RunRow, application, job_run
+from ringstack.services.spark.rules import READ_SECRETS
+from ringstack.services.spark.service import Service
+from ringstack.services.spark.tables import (
+    ApplicationRow,
+    ResourceRow,
+    RunRow,
+    application,
+    job_run,
+)
 
 R = TypeVar("R", ApplicationRow, RunRow)
 PAGE_MAX = 50

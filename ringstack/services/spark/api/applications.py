@@ -7,12 +7,18 @@ from core.api.fault import bad_request
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from sparkd import capacity
-from sparkd.api import bodies, resources
-from sparkd.api.resources import get_application, pick
-from sparkd.service import Service
-from sparkd.submit_parameters import check_settings
-from sparkd.tables import FINAL_STATES, QUOTA, ApplicationRow, application, job_run
+from ringstack.services.spark import capacity
+from ringstack.services.spark.api import bodies, resources
+from ringstack.services.spark.api.resources import get_application, pick
+from ringstack.services.spark.service import Service
+from ringstack.services.spark.submit_parameters import check_settings
+from ringstack.services.spark.tables import (
+    FINAL_STATES,
+    QUOTA,
+    ApplicationRow,
+    application,
+    job_run,
+)
 
 STATES = ("CREATING", "CREATED", "STARTING", "STARTED", "STOPPING", "STOPPED", "TERMINATED")
 TERMINATED_MAX = 100  # For each project.
