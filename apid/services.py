@@ -112,7 +112,7 @@ SERVICES = (
     ),
     ServiceEntry(
         "baremetal",
-        "metald",
+        "ringstack.services.baremetal",
         requires=("compute-api",),
         version_table="baremetal_version",
         follows=True,

@@ -16,7 +16,12 @@ from cli.options import credentials_option
 from cli.packaged import as_root
 from cli.services.image import BUILD_PROPERTY, ImageClient, service_project_id
 from core.installation import Installation
-from metald.ramdisk_protocol import KERNEL_FORMAT, KERNEL_IMAGE, RAMDISK_FORMAT, RAMDISK_IMAGE
+from ringstack.services.baremetal.ramdisk_protocol import (
+    KERNEL_FORMAT,
+    KERNEL_IMAGE,
+    RAMDISK_FORMAT,
+    RAMDISK_IMAGE,
+)
 
 
 @click.command()

@@ -1,6 +1,6 @@
 #!/bin/sh
 # The agent of the deploy ramdisk. It reports the hardware, runs one task and reports the result.
-# It listens on no port. metald/ramdisk_protocol.py defines the messages.
+# It listens on no port. ringstack/services/baremetal/ramdisk_protocol.py defines the messages.
 export PATH=/bin:/sbin
 mount -t proc proc /proc
 mount -t sysfs sys /sys

@@ -14,7 +14,7 @@ from typing import NamedTuple
 COMMON = """core/ cli/ apid/ authd/ noded/ ring/ objectd/ store/ proxy/
     pyproject.toml requirements/runtime.txt requirements/dev.txt"""
 COMPUTE = "volume/ blockd/ imaged/ networkd/ computed/"
-SERVICES = f"""{COMPUTE} ringstack/services/load_balancer/ ringstack/services/key_manager/ ringstack/services/ec2/ guestd/ ringstack/services/database/ ringstack/services/spark/ metald/ ringstack/services/orchestration/
+SERVICES = f"""{COMPUTE} ringstack/services/load_balancer/ ringstack/services/key_manager/ ringstack/services/ec2/ guestd/ ringstack/services/database/ ringstack/services/spark/ ringstack/services/baremetal/ ringstack/services/orchestration/
     ringstack/services/telemetry/ ringstack/services/queues/"""
 GUIDES = "docs/guides/ docs/examples/ docs/operations/"
 FIGURES = "docs/reference/conformance"
@@ -84,7 +84,7 @@ SUITES = {
     "bare-metal": Suite(
         "Emulated machines are deployed and cleaned, also after faults",
         "api/test_ironic* */test_baremetal_* system/test_deploy_ramdisk* unit/metald/*",
-        f"{COMPUTE} metald/ sim/ {GUIDES} {FIGURES}",
+        f"{COMPUTE} ringstack/services/baremetal/ sim/ {GUIDES} {FIGURES}",
     ),
     "console": Suite(
         "The console's pages and forms work in real browsers",

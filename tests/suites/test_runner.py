@@ -78,7 +78,7 @@ def repository(tmp_path: Path) -> Repository:
 def test_pass_outlives_its_commit_until_an_input_changes(repository: Repository) -> None:
     assert repository.run("queues") == (0, [FIRST, SECOND])
     shutil.rmtree(repository.root / ".git")
-    repository.write("metald/unrelated.py", "")
+    repository.write("ringstack/services/baremetal/unrelated.py", "")
     repository.commit()
     assert repository.stale_reason() is None
     assert repository.run("queues") == (0, [])

@@ -22,17 +22,17 @@ from core.service.definition import ServiceDefinition
 from core.sql import rows
 from core.sql.database import Connection
 from imaged.image_api import ImageAPI
-from metald import ramdisk_protocol as protocol
-from metald import states, tables
-from metald.conductor import operations, ramdisk, records
-from metald.conductor.power import sync_power_forever
-from metald.conductor.worker import create_worker
-from metald.drivers.catalog import DRIVERS
-from metald.drivers.controller import Controller
-from metald.migrations import SCHEMA
-from metald.service import Service
-from metald.tables import NodeRow
 from networkd.port_api import PortAPI
+from ringstack.services.baremetal import ramdisk_protocol as protocol
+from ringstack.services.baremetal import states, tables
+from ringstack.services.baremetal.conductor import operations, ramdisk, records
+from ringstack.services.baremetal.conductor.power import sync_power_forever
+from ringstack.services.baremetal.conductor.worker import create_worker
+from ringstack.services.baremetal.drivers.catalog import DRIVERS
+from ringstack.services.baremetal.drivers.controller import Controller
+from ringstack.services.baremetal.migrations import SCHEMA
+from ringstack.services.baremetal.service import Service
+from ringstack.services.baremetal.tables import NodeRow
 from tests.support.compute_harness import Killed
 from tests.support.guest_harness import GuestHarness
 

@@ -13,7 +13,7 @@ from typing import Any
 from cli.api_client import Body
 from cli.cloud import compute_prerequisites, default_resources
 from cli.main import find_system_tools
-from metald import tables
+from ringstack.services.baremetal import tables
 from tests.support import tool_install
 from tests.support.engine_cloud import EngineCloud, until
 

@@ -18,8 +18,8 @@ import pytest
 from cli.guest import image as guest_image
 from cli.guest.ramdisk import ensure_ramdisk
 from cli.main import find_system_tools
-from metald import ramdisk_protocol as protocol
-from metald.ramdisk_protocol import GIB, MIB, Inventory, Result
+from ringstack.services.baremetal import ramdisk_protocol as protocol
+from ringstack.services.baremetal.ramdisk_protocol import GIB, MIB, Inventory, Result
 from tests.support import tool_install
 from tests.support.tool_install import run
 

@@ -9,17 +9,17 @@ from typing import Any
 
 import pytest
 
-import metald.app
 from core.sql import rows
-from metald import tables
-from metald.drivers.controller import without_host
-from metald.service import Service
+from ringstack.services.baremetal import app as baremetal_app
+from ringstack.services.baremetal import tables
+from ringstack.services.baremetal.drivers.controller import without_host
+from ringstack.services.baremetal.service import Service
 from tests.support.guest_harness import PROJECTS, GuestHarness
 from tests.support.identity_harness import Reply
 
 
 class Ironic(GuestHarness):
-    definitions = (metald.app.DEFINITION,)
+    definitions = (baremetal_app.DEFINITION,)
 
     def send(
         self, request: str, body: Any = None, who: str = "admin", version: str = "1.89"
@@ -93,7 +93,7 @@ def test_allocations_take_only_the_projects_nodes_and_end_with_it(cloud: Ironic)
         assert cloud.send(f"GET /allocations/{created['uuid']}").body["state"] == state
     assert cloud.send(f"GET {leased}/allocation", who="demo").body["owner"] == PROJECTS["demo"]
     service = cloud.context.require(Service)
-    cloud.transact(lambda db: metald.app.delete_project_data(service, db, PROJECTS["demo"]))
+    cloud.transact(lambda db: baremetal_app.delete_project_data(service, db, PROJECTS["demo"]))
     assert cloud.send("GET /allocations").body == {"allocations": []}
     assert PROJECTS["demo"] not in cloud.send("GET /nodes/detail").raw.decode()
     assert cloud.send(f"GET {leased}").body["instance_uuid"] is None

@@ -12,9 +12,9 @@ from core.auth.identity import Identity
 from core.http.server import Request
 from core.rpc.service_server import caller_of, read_response_body, request_of
 from core.rpc.service_wire import CallHead
-from metald import states, tables
-from metald.boot import files, script, server
-from metald.conductor import ramdisk
+from ringstack.services.baremetal import states, tables
+from ringstack.services.baremetal.boot import files, script, server
+from ringstack.services.baremetal.conductor import ramdisk
 from tests.support.conductor_harness import MAC, ConductorHarness, conductor_harness
 
 pytestmark = pytest.mark.long

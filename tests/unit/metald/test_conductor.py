@@ -15,10 +15,10 @@ import pytest
 from core.errors import Conflict, Refused, RingstackError, Unavailable
 from core.http.download import Download, Fetcher
 from core.sql import rows
-from metald import states, tables
-from metald.conductor import operations, ramdisk, records
-from metald.tables import NodeRow
 from networkd.tables.port import port as network_port
+from ringstack.services.baremetal import states, tables
+from ringstack.services.baremetal.conductor import operations, ramdisk, records
+from ringstack.services.baremetal.tables import NodeRow
 from tests.support.conductor_harness import MAC, ConductorHarness, conductor_harness
 
 pytestmark = pytest.mark.long
@@ -196,7 +196,7 @@ def test_hung_controller_delays_no_other_power_sync(
         if node["id"] == hung["id"]:
             await asyncio.Event().wait()
 
-    monkeypatch.setattr("metald.conductor.power._sync_power", query)
+    monkeypatch.setattr("ringstack.services.baremetal.conductor.power._sync_power", query)
     cloud.wait(200)
     assert queried.count(hung["id"]) == 1
     assert queried.count(cloud.node_id) >= 3

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from core.errors import Refused
-from metald import ramdisk_protocol as protocol
-from metald.ramdisk_protocol import GIB
+from ringstack.services.baremetal import ramdisk_protocol as protocol
+from ringstack.services.baremetal.ramdisk_protocol import GIB
 
 REPORT = f"""cpu\t8\tx86_64\t2400.0\tXeon\tfpu vmx
 memory\t8000000000\t8192

@@ -13,15 +13,15 @@ from typing import Any
 import pytest
 from pycdlib.pycdlib import PyCdlib
 
-import metald.app
 from apid.check.compare import compare
 from apid.check.gather import gather
 from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows
-from metald import diskless, tables
-from metald.conductor.instance import config_drive
-from metald.service import Service
+from ringstack.services.baremetal import app as baremetal_app
+from ringstack.services.baremetal import diskless, tables
+from ringstack.services.baremetal.conductor.instance import config_drive
+from ringstack.services.baremetal.service import Service
 from tests.support.compute_dependencies import IMAGE
 from tests.support.guest_harness import NETWORK, PROJECTS, GuestHarness
 from tests.support.identity_harness import Reply
@@ -36,7 +36,7 @@ BOOT_VOLUME |= {"destination_type": "volume", "delete_on_termination": False}
 class MetalHarness(GuestHarness):
     """A cloud with one host, one available node `node_id`, and the flavor `metal`."""
 
-    definitions = (metald.app.DEFINITION,)
+    definitions = (baremetal_app.DEFINITION,)
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, hosts=1)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from core.errors import Refused
-from metald import states
-from metald.drivers.catalog import DRIVERS
+from ringstack.services.baremetal import states
+from ringstack.services.baremetal.drivers.catalog import DRIVERS
 
 
 def test_every_failure_state_has_an_exit() -> None:

@@ -1,9 +1,0 @@
-"""The schema of the bare-metal service. HEAD is the latest revision in `versions/`."""
-
-from pathlib import Path
-
-from core.sql.database import Schema
-from metald.tables import metadata
-
-HEAD = "0001"
-SCHEMA = Schema(metadata, str(Path(__file__).parent), "baremetal_version", HEAD)
