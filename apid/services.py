@@ -91,7 +91,7 @@ SERVICES = (
     ),
     ServiceEntry(
         "managed-guests",
-        "guestd",
+        "ringstack.services.managed_guests",
         requires=("compute-api",),
         version_table="guest_version",
         follows=True,

@@ -36,10 +36,10 @@ from core.auth.service_token import RESERVED_DOMAIN_ID, SERVICE_PROJECT_NAME
 from core.errors import Conflict, NotFound, Refused, Unavailable, describe
 from core.http.client import Client, Reply
 from core.installation import Installation, host_of, local_url
-from guestd.contract import ENGINE_PROPERTY, ENGINES, VERSION_PROPERTY
 from imaged.formats.detect import CONVERTIBLE_FORMATS, detect, rejection_reason
 from imaged.formats.finding import Finding
 from imaged.simplestreams import Disk, find_disks, parse_document, product_files, root_of
+from ringstack.services.managed_guests.contract import ENGINE_PROPERTY, ENGINES, VERSION_PROPERTY
 
 CHUNK_BYTES = 1 << 20
 DOCUMENT_BYTES_MAX = 256 << 20

@@ -11,8 +11,8 @@ from typing import Any, cast
 
 from computed.agent.fake_hypervisor import FakeHypervisor
 from core.sql import rows
-from guestd.contract import ENGINE_PROPERTY, VERSION_PROPERTY
-from guestd.tables import guest
+from ringstack.services.managed_guests.contract import ENGINE_PROPERTY, VERSION_PROPERTY
+from ringstack.services.managed_guests.tables import guest
 from tests.dashboard.cloud_resources import CloudResources
 from tests.dashboard.console_client import LoadedPage
 from tests.support.console_harness import ConsoleHarness, ConsoleUser

@@ -14,7 +14,7 @@ from typing import NamedTuple
 COMMON = """core/ cli/ apid/ authd/ noded/ ring/ objectd/ store/ proxy/
     pyproject.toml requirements/runtime.txt requirements/dev.txt"""
 COMPUTE = "volume/ blockd/ imaged/ networkd/ computed/"
-SERVICES = f"""{COMPUTE} ringstack/services/load_balancer/ ringstack/services/key_manager/ ringstack/services/ec2/ guestd/ ringstack/services/database/ ringstack/services/spark/ ringstack/services/baremetal/ ringstack/services/orchestration/
+SERVICES = f"""{COMPUTE} ringstack/services/load_balancer/ ringstack/services/key_manager/ ringstack/services/ec2/ ringstack/services/managed_guests/ ringstack/services/database/ ringstack/services/spark/ ringstack/services/baremetal/ ringstack/services/orchestration/
     ringstack/services/telemetry/ ringstack/services/queues/"""
 GUIDES = "docs/guides/ docs/examples/ docs/operations/"
 FIGURES = "docs/reference/conformance"
@@ -79,7 +79,7 @@ SUITES = {
         "Managed PostgreSQL, MariaDB and Spark work with the real engines",
         """api/test_trove* api/test_database_* system/test_database_* system/test_engine_*
         system/test_managed_guest* system/test_spark* unit/databased/* unit/sparkd/*""",
-        f"{COMPUTE} guestd/ ringstack/services/database/ ringstack/services/spark/ ringstack/services/telemetry/ sim/ {GUIDES} {FIGURES}",
+        f"{COMPUTE} ringstack/services/managed_guests/ ringstack/services/database/ ringstack/services/spark/ ringstack/services/telemetry/ sim/ {GUIDES} {FIGURES}",
     ),
     "bare-metal": Suite(
         "Emulated machines are deployed and cleaned, also after faults",

@@ -16,8 +16,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-import guestd.agent
 from cli.guest import engine_image
+from ringstack.services.managed_guests import agent as managed_guests_agent
 from tests.support.engine_cloud import until
 
 ROOT_PASSWORD = "root secret"
@@ -139,7 +139,12 @@ class Guest:
         self.boot()
 
     def boot(self) -> None:
-        arguments = (self.lab.root, Path(guestd.agent.__file__).parent, DRIVER, self.lab.engine)
+        arguments = (
+            self.lab.root,
+            Path(managed_guests_agent.__file__).parent,
+            DRIVER,
+            self.lab.engine,
+        )
         unshare = ("unshare", "--mount", "--net", "--ipc", "--pid", "--kill-child")
         self.process = subprocess.Popen(
             [*unshare, "sh", "-ec", BOOT, "boot", *arguments],

@@ -16,7 +16,6 @@ from typing import Any, TypeVar
 
 import sqlalchemy as sa
 
-import guestd.app
 from authd import bootstrap, reserved
 from authd.assignment import grants
 from authd.identity import users
@@ -35,12 +34,13 @@ from core.service.definition import ServiceDefinition
 from core.sql import rows
 from core.sql.database import Connection, Database
 from core.sql.schema_upgrade import migrate
-from guestd.contract import ENGINE_PROPERTY, VERSION_PROPERTY
-from guestd.guest_api import GuestAPI
-from guestd.tables import guest
 from imaged.image_api import ImageAPI
 from networkd.port_api import PortAPI
 from networkd.tables import network, port, security_group
+from ringstack.services.managed_guests import app as managed_guests_app
+from ringstack.services.managed_guests.contract import ENGINE_PROPERTY, VERSION_PROPERTY
+from ringstack.services.managed_guests.guest_api import GuestAPI
+from ringstack.services.managed_guests.tables import guest
 from sim.loop import SimLoop
 from tests.support import identity_harness
 from tests.support.agent_harness import VirtualEnv, _connect
@@ -125,7 +125,7 @@ class GuestHarness(ComputeHarness):
     definitions: Sequence[ServiceDefinition[Any]] = ()
 
     def __init__(self, directory: Path, *, hosts: int = 2) -> None:
-        self._definitions = (guestd.app.DEFINITION, *self.definitions)
+        self._definitions = (managed_guests_app.DEFINITION, *self.definitions)
         self.schemas = (
             *self.schemas,
             *(entry.schema for entry in self._definitions if entry.schema),

@@ -15,9 +15,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from guestd.agent.database_engine import digest
-from guestd.agent.database_state import ObservedState
 from ringstack.services.database.datastores import DATASTORES, Parameter
+from ringstack.services.managed_guests.agent.database_engine import digest
+from ringstack.services.managed_guests.agent.database_state import ObservedState
 from tests.support.engine_cloud import until
 from tests.support.engine_lab import ENVIRONMENT, ROOT_PASSWORD, ApplyError, Guest, Lab, run
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from guestd.contract import ENGINE_PROPERTY, VERSION_PROPERTY
+from ringstack.services.managed_guests.contract import ENGINE_PROPERTY, VERSION_PROPERTY
 from tests.support import tool_install
 from tests.support.engine_cloud import EngineCloud, engine_cloud, until
 

@@ -15,8 +15,12 @@ from botocore.credentials import Credentials
 
 from cli.guest import engine_image
 from cli.main import find_system_tools
-from guestd.contract import ENGINE_PROPERTY, GATEWAY_ADDRESS, VERSION_PROPERTY
 from networkd.agent.netns import call_in_namespace
+from ringstack.services.managed_guests.contract import (
+    ENGINE_PROPERTY,
+    GATEWAY_ADDRESS,
+    VERSION_PROPERTY,
+)
 from tests.api.sdk_clients import aws_client
 from tests.support import hostile_guest, tool_install
 from tests.support.running_cloud import RunningCloud, kill

@@ -19,7 +19,6 @@ from core.service.context import CatalogEntry, ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
 from core.sql import rows
 from core.sql.database import Connection
-from guestd.guest_api import GuestAPI
 from networkd.port_api import PortAPI
 from ringstack.services.database import tables
 from ringstack.services.database.api.accounts import Accounts
@@ -35,6 +34,7 @@ from ringstack.services.database.lifecycle.reconciler import reconcile_forever
 from ringstack.services.database.migrations import SCHEMA
 from ringstack.services.database.rules import POLICY
 from ringstack.services.database.service import Service
+from ringstack.services.managed_guests.guest_api import GuestAPI
 
 MISMATCH = "The project in the URL is not the project of the token."
 PATHS = ProjectPaths(f"/{ROOT}", "tenant_id", MISMATCH, mismatch_status=403)

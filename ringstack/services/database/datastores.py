@@ -10,7 +10,12 @@ import re
 from collections.abc import Mapping
 from typing import Literal, NamedTuple
 
-from guestd.agent.database_state import ANY_HOST, REPLICATION_USER, ROOT_USER, SettingValue
+from ringstack.services.managed_guests.agent.database_state import (
+    ANY_HOST,
+    REPLICATION_USER,
+    ROOT_USER,
+    SettingValue,
+)
 
 INT_MAX = 2**31 - 1
 KIB, MIB, GIB, TIB = 2**10, 2**20, 2**30, 2**40

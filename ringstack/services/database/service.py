@@ -9,9 +9,9 @@ from blockd.volume_api import VolumeAPI
 from computed.server_api import ServerAPI
 from core.service.base import BaseService
 from core.settings.databases import DatabasesSettings
-from guestd.guest_api import GuestAPI
 from networkd.port_api import PortAPI
 from ringstack.services.database.tables import BILLED_KINDS, backup, instance
+from ringstack.services.managed_guests.guest_api import GuestAPI
 
 
 @dataclass(frozen=True)

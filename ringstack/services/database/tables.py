@@ -9,8 +9,8 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.quota import UNLIMITED, Quota, quota_table
 from core.sql.table import Id, Indexed, Name, Text, column, define_table, new_metadata, reference
-from guestd.agent.database_state import Tombstone
 from ringstack.services.database.datastores import GIB
+from ringstack.services.managed_guests.agent.database_state import Tombstone
 
 InstanceKey = Annotated[str, reference("database_instance.id", primary_key=True)]
 NameKey = Annotated[Name, column(primary_key=True)]

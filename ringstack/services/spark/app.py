@@ -9,7 +9,7 @@ from core.service.context import CatalogEntry, ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
 from core.sql import rows
 from core.sql.database import Connection
-from guestd.guest_api import GuestAPI
+from ringstack.services.managed_guests.guest_api import GuestAPI
 from ringstack.services.spark import roles, steps
 from ringstack.services.spark.api.routes import (
     BODY_BYTES_MAX,

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import msgspec
 
-from guestd.agent.spark_state import SparkObserved
-from guestd.contract import Guest
+from ringstack.services.managed_guests.agent.spark_state import SparkObserved
+from ringstack.services.managed_guests.contract import Guest
 
 if TYPE_CHECKING:
     from ringstack.services.spark.tables import RunRow

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from authd.identity_api import IdentityAPI
 from core.service.base import BaseService
-from guestd.guest_api import GuestAPI
+from ringstack.services.managed_guests.guest_api import GuestAPI
 from store.contract import Store
 
 

@@ -12,8 +12,13 @@ from core.errors import NotFound
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
-from guestd.agent.spark_state import PORT_MAX, PORT_MIN, Role, SparkDesired
-from guestd.contract import GuestImage, GuestRequest, Ingress
+from ringstack.services.managed_guests.agent.spark_state import (
+    PORT_MAX,
+    PORT_MIN,
+    Role,
+    SparkDesired,
+)
+from ringstack.services.managed_guests.contract import GuestImage, GuestRequest, Ingress
 from ringstack.services.spark import capacity, roles
 from ringstack.services.spark.decisions import RELEASE_US, START_US, STOP_US, Facts, Step, output_of
 from ringstack.services.spark.service import Service

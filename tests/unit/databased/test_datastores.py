@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from guestd.agent import mariadb, postgresql
 from ringstack.services.database import datastores
 from ringstack.services.database.datastores import MARIADB, POSTGRESQL, Datastore
+from ringstack.services.managed_guests.agent import mariadb, postgresql
 
 
 @pytest.mark.parametrize(

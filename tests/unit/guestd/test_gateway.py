@@ -19,11 +19,11 @@ import pytest
 from core.http.client import Reply
 from core.http.server import HttpServer, Request, Response
 from core.rpc.service_client import ServiceLink
-from guestd import certificates
-from guestd.bundle import agent_bundle
 from networkd.agent import guest_gateway
 from networkd.agent.guest_gateway import GuestGateway
 from networkd.agent.s3_relay import S3Relay
+from ringstack.services.managed_guests import certificates
+from ringstack.services.managed_guests.bundle import agent_bundle
 
 SIGNED = "AWS4-HMAC-SHA256 Credential=ASIAABC/20260101/RegionOne/s3/aws4_request, Signature=0"
 ENGINE = """

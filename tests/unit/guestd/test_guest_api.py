@@ -16,13 +16,19 @@ from core.auth.service_token import RESERVED_DOMAIN_ID
 from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
-from guestd import app
-from guestd.app import open_service
-from guestd.contract import ENGINE_PROPERTY, VERSION_PROPERTY, Guest, GuestRequest, Ingress
-from guestd.tables import guest
 from networkd.hostsync.hosts import build_snapshot
 from networkd.plan.metadata_ports import MetadataPorts
 from networkd.tables.port import port as port_table
+from ringstack.services.managed_guests import app
+from ringstack.services.managed_guests.app import open_service
+from ringstack.services.managed_guests.contract import (
+    ENGINE_PROPERTY,
+    VERSION_PROPERTY,
+    Guest,
+    GuestRequest,
+    Ingress,
+)
+from ringstack.services.managed_guests.tables import guest
 from tests.support.guest_harness import NETWORK, PROJECTS, FakeAgent, GuestHarness
 
 NETWORKING = "/network/v2.0"

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from guestd.agent.mariadb import enforce_log_limit
+from ringstack.services.managed_guests.agent.mariadb import enforce_log_limit
 
 
 @pytest.mark.parametrize(

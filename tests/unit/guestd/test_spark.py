@@ -15,10 +15,10 @@ import pytest
 from botocore.utils import ContainerMetadataFetcher
 
 from cli.guest import spark_files
-from guestd.agent import spark, spark_config, spark_logs
-from guestd.agent.engine import Machine
-from guestd.agent.spark_logs import Log
-from guestd.agent.spark_state import SparkObserved
+from ringstack.services.managed_guests.agent import spark, spark_config, spark_logs
+from ringstack.services.managed_guests.agent.engine import Machine
+from ringstack.services.managed_guests.agent.spark_logs import Log
+from ringstack.services.managed_guests.agent.spark_state import SparkObserved
 from ringstack.services.spark.submit_parameters import DEFAULTS
 
 KEY = {"access_key_id": "a", "secret_access_key": "s", "session_token": "t", "expires_s": 60}

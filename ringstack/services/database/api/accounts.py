@@ -22,7 +22,6 @@ from core.service.base import Component
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Table
-from guestd.agent.database_state import ANY_HOST, ROOT_USER, Tombstone
 from ringstack.services.database import datastores, tables
 from ringstack.services.database.api import bodies
 from ringstack.services.database.api.bodies import (
@@ -44,6 +43,7 @@ from ringstack.services.database.lifecycle import operations, records
 from ringstack.services.database.lifecycle.health import observed_state
 from ringstack.services.database.service import Service
 from ringstack.services.database.tables import DatabaseRow, InstanceRow, UserRow
+from ringstack.services.managed_guests.agent.database_state import ANY_HOST, ROOT_USER, Tombstone
 
 
 def database_rows(engine: str, entries: Sequence[bodies.DatabaseBody]) -> list[DatabaseRow]:

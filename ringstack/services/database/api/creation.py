@@ -11,7 +11,6 @@ from core.api.validation import InvalidField
 from core.api.visibility import is_visible
 from core.sql.database import Connection
 from core.timestamps import parse_time
-from guestd.contract import GuestImage
 from networkd.db import networks
 from ringstack.services.database import tables
 from ringstack.services.database.api import bodies
@@ -23,6 +22,7 @@ from ringstack.services.database.lifecycle.operations import NewInstance
 from ringstack.services.database.lifecycle.resources import find_volume_type
 from ringstack.services.database.service import Service
 from ringstack.services.database.tables import BackupRow, InstanceRow
+from ringstack.services.managed_guests.contract import GuestImage
 
 DEFAULT_NETWORKS = frozenset({"private", "default", "auto_allocated_network"})
 

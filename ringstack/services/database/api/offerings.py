@@ -18,11 +18,11 @@ from core.json_types import JsonObject
 from core.service.base import Component
 from core.sql import rows
 from core.sql.database import Connection
-from guestd.contract import GuestImage
 from ringstack.services.database.api.bodies import DatastoreBody
 from ringstack.services.database.api.common import links, missing
 from ringstack.services.database.datastores import DATASTORES
 from ringstack.services.database.service import Service
+from ringstack.services.managed_guests.contract import GuestImage
 
 DEFAULT_ENGINE = "postgresql"
 

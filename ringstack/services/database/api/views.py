@@ -10,7 +10,6 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.timestamps import SECOND_US, TimeFormat, format_seconds
-from guestd.contract import Guest
 from ringstack.services.database import tables
 from ringstack.services.database.api.common import links
 from ringstack.services.database.api.offerings import stable_id
@@ -19,6 +18,7 @@ from ringstack.services.database.lifecycle import operations
 from ringstack.services.database.lifecycle.health import is_reporting, observed_state, service_fault
 from ringstack.services.database.service import Service
 from ringstack.services.database.tables import BackupRow, InstanceRow
+from ringstack.services.managed_guests.contract import Guest
 
 format_time = TimeFormat("seconds")  # Gophercloud rejects a zone.
 

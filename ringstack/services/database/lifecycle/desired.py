@@ -9,11 +9,11 @@ from functools import cached_property
 import msgspec
 
 from core.json_types import JsonObject
-from guestd.agent.database_state import DesiredState, ObservedState, Role
-from guestd.contract import Guest, Ingress
 from ringstack.services.database.datastores import DATASTORES
 from ringstack.services.database.lifecycle.health import observed_state
 from ringstack.services.database.tables import Catalog, InstanceRow
+from ringstack.services.managed_guests.agent.database_state import DesiredState, ObservedState, Role
+from ringstack.services.managed_guests.contract import Guest, Ingress
 
 
 @dataclass(frozen=True)

@@ -9,9 +9,9 @@ from __future__ import annotations
 import msgspec
 
 from core.timestamps import SECOND_US
-from guestd.agent.database_state import ObservedState
-from guestd.contract import Guest
 from ringstack.services.database.datastores import GIB, MIB
+from ringstack.services.managed_guests.agent.database_state import ObservedState
+from ringstack.services.managed_guests.contract import Guest
 
 HEARTBEAT_EXPIRY_US = 90 * SECOND_US
 # Besides 1 % for root, ext4 reserves 16 MiB, and PostgreSQL extends its log in files of 16 MiB.

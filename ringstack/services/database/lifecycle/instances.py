@@ -12,7 +12,6 @@ from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
 from core.timestamps import format_seconds
-from guestd.contract import Guest, GuestRequest
 from networkd.tables.router import floatingip
 from ringstack.services.database import tables
 from ringstack.services.database.lifecycle import backups, operations, records, resources
@@ -25,6 +24,7 @@ from ringstack.services.database.lifecycle.desired import (
 from ringstack.services.database.lifecycle.plan import Action
 from ringstack.services.database.service import Service
 from ringstack.services.database.tables import InstanceRow, backup, instance
+from ringstack.services.managed_guests.contract import Guest, GuestRequest
 
 
 async def _read_member(db: Connection, row: InstanceRow, guest: Guest | None) -> Member:

@@ -17,8 +17,6 @@ from core.sql import rows
 from core.sql.database import Connection, after_commit
 from core.sql.table import Partial
 from core.timestamps import SECOND_US, format_naive, format_seconds
-from guestd.agent.database_state import Tombstone
-from guestd.contract import Guest, GuestImage
 from networkd.db import quotas as network_quotas
 from ringstack.services.database import tables
 from ringstack.services.database.lifecycle import records, resources
@@ -32,6 +30,8 @@ from ringstack.services.database.tables import (
     InstanceRow,
     UserRow,
 )
+from ringstack.services.managed_guests.agent.database_state import Tombstone
+from ringstack.services.managed_guests.contract import Guest, GuestImage
 
 READY = ("ACTIVE", "RESTART_REQUIRED")
 # The operations whose last step only waits for the engine, so that a remedy may replace them.

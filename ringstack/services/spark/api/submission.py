@@ -14,9 +14,9 @@ from core.auth.issuer import Issuer
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from guestd.contract import GuestImage
 from proxy.s3.upload_journal import GRANT_PREFIX
 from ringstack.services.ec2.actions.instance_profiles import may_pass_role
+from ringstack.services.managed_guests.contract import GuestImage
 from ringstack.services.spark import capacity, roles
 from ringstack.services.spark.api import applications, bodies, resources
 from ringstack.services.spark.rules import PASS_ROLE

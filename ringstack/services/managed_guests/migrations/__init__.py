@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from core.sql.database import Schema
-from guestd.tables import metadata
+from ringstack.services.managed_guests.tables import metadata
 
 HEAD = "0001"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "guest_version", HEAD)

@@ -22,9 +22,10 @@ from core.errors import NotFound, Refused
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, after_commit
-from guestd import certificates
-from guestd.agent_routes import token_digest
-from guestd.contract import (
+from imaged.db import images
+from ringstack.services.managed_guests import certificates
+from ringstack.services.managed_guests.agent_routes import token_digest
+from ringstack.services.managed_guests.contract import (
     ENGINE_PROPERTY,
     GATEWAY_ADDRESS,
     VERSION_PROPERTY,
@@ -33,9 +34,8 @@ from guestd.contract import (
     GuestRequest,
     Ingress,
 )
-from guestd.service import Service
-from guestd.tables import GuestRow, guest
-from imaged.db import images
+from ringstack.services.managed_guests.service import Service
+from ringstack.services.managed_guests.tables import GuestRow, guest
 
 USER_ID = "ringstack-managed-guests"  # No table has this user, so it cannot log in.
 NETWORK = "/network/v2.0"

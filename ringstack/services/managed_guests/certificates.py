@@ -13,8 +13,8 @@ from collections.abc import Sequence
 
 from core.sql import rows
 from core.sql.database import Connection
-from guestd.service import Service
-from guestd.tables import AuthorityRow, authority
+from ringstack.services.managed_guests.service import Service
+from ringstack.services.managed_guests.tables import AuthorityRow, authority
 
 GATEWAY, SERVERS = "gateway", "servers"
 NOT_BEFORE = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)

@@ -22,10 +22,10 @@ from core.service.base import Component
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
-from guestd import certificates
-from guestd.contract import GATEWAY_ADDRESS
-from guestd.service import GATEWAY_RULE, Service
-from guestd.tables import GuestRow, guest
+from ringstack.services.managed_guests import certificates
+from ringstack.services.managed_guests.contract import GATEWAY_ADDRESS
+from ringstack.services.managed_guests.service import GATEWAY_RULE, Service
+from ringstack.services.managed_guests.tables import GuestRow, guest
 
 LONG_POLL_S = 25.0
 RECHECK_S = 1.0  # The interval at which a long poll looks for the changes of other API processes.
@@ -35,7 +35,7 @@ UNCHANGED_REPORT_US = 5_000_000  # An unchanged report is stored at most once in
 
 
 class Report(msgspec.Struct):
-    """An agent's report. `guestd.contract.Guest` describes the fields."""
+    """An agent's report. `ringstack.services.managed_guests.contract.Guest` describes the fields."""
 
     boot_id: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f-]{1,64}\Z")]
     applied_generation: Annotated[int, msgspec.Meta(ge=0)]
@@ -81,7 +81,9 @@ class AgentRoutes(Component[Service]):
 
     async def bundle(self, call: ApiRequest) -> ApiResponse:
         """Return the agent's zip application."""
-        from guestd.bundle import agent_bundle  # Only clouds with guests need `zipfile`.
+        from ringstack.services.managed_guests.bundle import (
+            agent_bundle,  # Only clouds with guests need `zipfile`.
+        )
 
         async with self._database.read() as db:
             await _authenticated_guest(db, call)

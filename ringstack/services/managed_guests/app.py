@@ -26,14 +26,14 @@ from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
 from core.sql.quota import UNLIMITED
-from guestd.agent_routes import AgentRoutes
-from guestd.guest_api import USER_ID, GuestAPI
-from guestd.migrations import SCHEMA
-from guestd.service import POLICY, Service
-from guestd.tables import guest
 from networkd.db import quotas as network_quotas
 from networkd.fault import in_use
 from networkd.port_api import PortAPI
+from ringstack.services.managed_guests.agent_routes import AgentRoutes
+from ringstack.services.managed_guests.guest_api import USER_ID, GuestAPI
+from ringstack.services.managed_guests.migrations import SCHEMA
+from ringstack.services.managed_guests.service import POLICY, Service
+from ringstack.services.managed_guests.tables import guest
 
 log = logging.getLogger("ringstack.guests")
 
