@@ -56,7 +56,7 @@ class ServiceEntry(NamedTuple):
 # Services open in this order, so each one follows the services that it requires.
 SERVICES = (
     ServiceEntry("identity", "authd", optional=False, version_table="identity_version"),
-    ServiceEntry("iam", "apid.iam", optional=False),
+    ServiceEntry("iam", "ringstack.services.iam", optional=False),
     ServiceEntry("messaging", "apid.messaging", daemon="queued", version_table="messaging_version"),
     ServiceEntry("image", "imaged", version_table="image_version"),
     ServiceEntry(

@@ -16,7 +16,6 @@ from botocore.auth import S3SigV4Auth, SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from apid.iam.app import IAM, STS
 from core.api.audit import QUERY_LOGIN, QUERY_READ
 from core.http.listener import SAFE_METHODS
 from core.http.message import Request
@@ -28,6 +27,7 @@ from core.settings.log import LogSettings
 from dashboard.app import LOGIN_PATHS
 from dashboard.routes import PAGES
 from proxy.s3.route import BUCKET, OPERATIONS
+from ringstack.services.iam.app import IAM, STS
 from tests.support.console_harness import SECRETS, ConsoleHarness, ConsoleUser
 
 VARIABLE = re.compile(r"\{\w+\}")

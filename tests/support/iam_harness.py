@@ -13,12 +13,12 @@ from botocore.credentials import Credentials
 from botocore.parsers import create_parser
 from botocore.serialize import create_serializer
 
-from apid.iam.app import IAM, STS, IamService, api_of
-from apid.iam.rules import RULES
 from authd.credential.access_keys import cached_key_lookup
 from core.api.signed_query import signed_query_authenticator
 from core.auth.policy import Policy
 from core.http.server import Request
+from ringstack.services.iam.app import IAM, STS, IamService, api_of
+from ringstack.services.iam.rules import RULES
 from tests.support.identity_harness import ADDRESS, IdentityHarness
 
 SERVICES = {"iam": IAM, "sts": STS}

@@ -14,8 +14,6 @@ from botocore.model import OperationModel
 from botocore.parsers import create_parser
 from botocore.serialize import create_serializer
 
-from apid.iam.app import run_for_stack
-from apid.iam.rules import RULES as IAM_RULES
 from authd.service import Service as Authority
 from authd.stack_users import StackUsers
 from core.api.context import RequestContext
@@ -32,6 +30,8 @@ from ringstack.services.ec2 import app as ec2_app
 from ringstack.services.ec2 import migrations as ec2_migrations
 from ringstack.services.ec2 import rules as ec2_rules
 from ringstack.services.ec2 import service as ec2_service
+from ringstack.services.iam.app import run_for_stack
+from ringstack.services.iam.rules import RULES as IAM_RULES
 from ringstack.services.orchestration.app import API, QUERY_API
 from ringstack.services.orchestration.cloudformation.api import FORM_BYTES_MAX
 from ringstack.services.orchestration.containers import Containers

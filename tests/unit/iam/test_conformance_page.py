@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from apid.iam.app import IAM, STS, Service
-from apid.iam.rules import CHANGE
+from ringstack.services.iam.app import IAM, STS, Service
+from ringstack.services.iam.rules import CHANGE
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-iam.md"
 ROW = re.compile(r"^\| (\w+) \| ([^|]+) \| ([^|]+) \|$", re.MULTILINE)

@@ -8,9 +8,6 @@ from __future__ import annotations
 import base64
 import re
 
-from apid.iam.entities import get_entity
-from apid.iam.operation import Operation, list_operation, write_operation
-from apid.iam.request import IamRequest, Result, invalid
 from authd.accounts.members import USER, invalidate_permissions
 from authd.credential import credentials
 from authd.credential.access_keys import STATUS
@@ -20,6 +17,9 @@ from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows
 from core.timestamps import format_seconds
+from ringstack.services.iam.entities import get_entity
+from ringstack.services.iam.operation import Operation, list_operation, write_operation
+from ringstack.services.iam.request import IamRequest, Result, invalid
 
 KEYS_PER_USER_MAX = 2
 ACCESS_KEY_ID = re.compile(r"\w{16,128}", re.ASCII)

@@ -6,15 +6,21 @@ from functools import partial
 
 import sqlalchemy as sa
 
-from apid.iam import entities
-from apid.iam.entities import get_entity, render_entity
-from apid.iam.operation import Handler, Operation, list_operation, read_operation, write_operation
-from apid.iam.request import IamRequest, Result
 from authd.accounts import members
 from authd.accounts.members import PROFILE, ROLE, TABLE
 from authd.tables.account import membership
 from core.errors import Refused
 from core.sql import rows
+from ringstack.services.iam import entities
+from ringstack.services.iam.entities import get_entity, render_entity
+from ringstack.services.iam.operation import (
+    Handler,
+    Operation,
+    list_operation,
+    read_operation,
+    write_operation,
+)
+from ringstack.services.iam.request import IamRequest, Result
 
 NAME = "InstanceProfileName"
 

@@ -10,9 +10,6 @@ import re
 
 import msgspec
 
-from apid.iam.names import SHORT_NAME, arn, arn_of
-from apid.iam.operation import Operation, read_operation
-from apid.iam.request import IamRequest, Result, invalid
 from authd.accounts import members, numbers, sessions
 from authd.accounts.sessions import IssuedSession
 from authd.tables.account import MemberRow
@@ -26,6 +23,9 @@ from proxy.access.identity_policy import may_assume
 from proxy.access.policy import Policy, parse_identity, parse_trust
 from proxy.access.principal import ACCOUNT_PREFIX, Principal
 from proxy.caller import IamAttributes, caller_of
+from ringstack.services.iam.names import SHORT_NAME, arn, arn_of
+from ringstack.services.iam.operation import Operation, read_operation
+from ringstack.services.iam.request import IamRequest, Result, invalid
 
 SESSION_NAME = re.compile(r"[\w+=,.@-]{2,64}", re.ASCII)
 EXTERNAL_ID = re.compile(r"[\w+=,.@:/-]{2,1224}", re.ASCII)

@@ -6,18 +6,6 @@ from functools import partial
 
 import sqlalchemy as sa
 
-from apid.iam.names import NAME, PATH, PATH_PREFIX, SHORT_NAME, arn
-from apid.iam.operation import Operation, list_operation, read_operation, write_operation
-from apid.iam.request import (
-    IamRequest,
-    Result,
-    check_combined_policies,
-    invalid,
-    merge_tags,
-    pagination_elements,
-    render_document,
-    render_tags,
-)
 from authd.accounts import members
 from authd.accounts.members import GROUP, PROFILE, ROLE, USER, noun_of
 from authd.identity import users
@@ -29,6 +17,23 @@ from core.sql import rows
 from core.sql.paging import PageRequest, SortKey, fetch_page
 from core.sql.table import Partial
 from core.timestamps import format_seconds
+from ringstack.services.iam.names import NAME, PATH, PATH_PREFIX, SHORT_NAME, arn
+from ringstack.services.iam.operation import (
+    Operation,
+    list_operation,
+    read_operation,
+    write_operation,
+)
+from ringstack.services.iam.request import (
+    IamRequest,
+    Result,
+    check_combined_policies,
+    invalid,
+    merge_tags,
+    pagination_elements,
+    render_document,
+    render_tags,
+)
 
 TABLE = members.TABLE
 NAME_PATTERNS = {USER: SHORT_NAME, GROUP: NAME, ROLE: SHORT_NAME, PROFILE: NAME}

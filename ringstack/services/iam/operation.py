@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
-from apid.iam.request import IamRequest, Result
+from ringstack.services.iam.request import IamRequest, Result
 
 Handler = Callable[[IamRequest], Awaitable[Result]]
 PAGED = frozenset({"Marker", "MaxItems"})

@@ -14,10 +14,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from apid.iam import entities, instance_profiles, keys, policies, sts
-from apid.iam.operation import Operation
-from apid.iam.request import IamRequest, Result, not_implemented
-from apid.iam.rules import CHANGE, POLICY, SHOW
 from authd.accounts import numbers
 from authd.accounts.members import invalidate_permissions
 from authd.identity_api import IamActions, IdentityAPI
@@ -39,6 +35,10 @@ from core.observability.audit import AUDIT, DENIED, ERROR, SUCCESS
 from core.observability.request_scope import INTERNAL, actor_of, current_request_id
 from core.service.context import ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
+from ringstack.services.iam import entities, instance_profiles, keys, policies, sts
+from ringstack.services.iam.operation import Operation
+from ringstack.services.iam.request import IamRequest, Result, not_implemented
+from ringstack.services.iam.rules import CHANGE, POLICY, SHOW
 
 STATUSES = {
     "AccessDenied": 403,

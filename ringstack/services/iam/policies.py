@@ -10,10 +10,22 @@ from functools import partial
 
 import sqlalchemy as sa
 
-from apid.iam.entities import DESCRIPTION_CHARS_MAX, get_entity
-from apid.iam.names import BUILT_IN, NAME, PATH, PATH_PREFIX, arn_of, policy_arn
-from apid.iam.operation import Operation, list_operation, read_operation, write_operation
-from apid.iam.request import (
+from authd.accounts import policies
+from authd.accounts.members import GROUP, ROLE, USER
+from authd.tables.account import PolicyRow, PolicyVersionRow
+from core.errors import Refused
+from core.json_types import JsonObject
+from core.sql import rows
+from core.timestamps import format_seconds
+from ringstack.services.iam.entities import DESCRIPTION_CHARS_MAX, get_entity
+from ringstack.services.iam.names import BUILT_IN, NAME, PATH, PATH_PREFIX, arn_of, policy_arn
+from ringstack.services.iam.operation import (
+    Operation,
+    list_operation,
+    read_operation,
+    write_operation,
+)
+from ringstack.services.iam.request import (
     IamRequest,
     Result,
     check_combined_policies,
@@ -22,13 +34,6 @@ from apid.iam.request import (
     render_document,
     render_tags,
 )
-from authd.accounts import policies
-from authd.accounts.members import GROUP, ROLE, USER
-from authd.tables.account import PolicyRow, PolicyVersionRow
-from core.errors import Refused
-from core.json_types import JsonObject
-from core.sql import rows
-from core.timestamps import format_seconds
 
 TABLE = policies.TABLE
 SCOPES = re.compile("All|AWS|Local")
