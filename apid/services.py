@@ -57,7 +57,12 @@ class ServiceEntry(NamedTuple):
 SERVICES = (
     ServiceEntry("identity", "authd", optional=False, version_table="identity_version"),
     ServiceEntry("iam", "ringstack.services.iam", optional=False),
-    ServiceEntry("messaging", "apid.messaging", daemon="queued", version_table="messaging_version"),
+    ServiceEntry(
+        "messaging",
+        "ringstack.services.queues.control_plane",
+        daemon="queued",
+        version_table="messaging_version",
+    ),
     ServiceEntry("image", "imaged", version_table="image_version"),
     ServiceEntry(
         "block-storage",

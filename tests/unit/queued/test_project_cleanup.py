@@ -7,10 +7,10 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from apid.messaging.migrations import SCHEMA
-from apid.messaging.service import Messaging
 from core.http.client import Reply
 from core.rpc.queue_client import NotSent
+from ringstack.services.queues.control_plane.migrations import SCHEMA
+from ringstack.services.queues.control_plane.service import Messaging
 from tests.support.databases import open_database
 
 

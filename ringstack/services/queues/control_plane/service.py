@@ -11,7 +11,6 @@ from typing import TypedDict
 import msgspec
 import sqlalchemy as sa
 
-from apid.messaging.tables import deleted_project
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.fields import Identifier, QuotaLimit
@@ -26,6 +25,7 @@ from core.rpc.queue_client import NotSent, QueueClient
 from core.settings.queue import QueueSettings
 from core.sql import rows
 from core.sql.database import Connection, Database, after_commit
+from ringstack.services.queues.control_plane.tables import deleted_project
 from store.contract import Store
 
 log = logging.getLogger("ringstack.queue")

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from functools import partial
 
-from apid.messaging.migrations import SCHEMA
-from apid.messaging.service import POLICY, QUOTAS_PATH, Messaging
 from authd.identity_api import on_project_deleted
 from core.api.app import App, Authenticate, uuid_text
 from core.auth.policy import Policy
@@ -15,6 +13,8 @@ from core.rpc.queue_client import NotSent, QueueClient
 from core.rpc.queue_relay import error_response, relay
 from core.service.context import CatalogEntry, ServiceContext
 from core.service.definition import ApiDefinition, ServiceDefinition
+from ringstack.services.queues.control_plane.migrations import SCHEMA
+from ringstack.services.queues.control_plane.service import POLICY, QUOTAS_PATH, Messaging
 from store.contract import Store
 
 PREFIX = "/messaging"

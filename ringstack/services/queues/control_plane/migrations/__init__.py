@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from apid.messaging.tables import metadata
 from core.sql.database import Schema
+from ringstack.services.queues.control_plane.tables import metadata
 
 HEAD = "0001"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "messaging_version", HEAD)
