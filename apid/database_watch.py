@@ -25,7 +25,7 @@ from core.sql import rows
 from core.sql.connection import database_unavailable
 from core.sql.database import Database
 from core.sql.outage import PROBE_INTERVAL_S
-from dashboard.request_context import PREFIX as CONSOLE
+from ringstack.dashboard.request_context import PREFIX as CONSOLE
 
 log = logging.getLogger("ringstack.apid")
 

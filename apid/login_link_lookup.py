@@ -15,8 +15,8 @@ from core.http.server import Handler, Request, Response
 from core.installation import Installation
 from core.rpc.mtls import Trust
 from core.rpc.service_client import ServiceLink
-from dashboard.login_links import LoginLinks
-from dashboard.session import Session
+from ringstack.dashboard.login_links import LoginLinks
+from ringstack.dashboard.session import Session
 
 PATH = "/login-links"
 SEPARATOR = "~"  # Not valid in a node name.

@@ -14,7 +14,7 @@ from cli.options import data_option
 from cli.services.volume import parse_time_us
 from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.installation import Installation
-from dashboard.connection_string import connection_string, default_login
+from ringstack.dashboard.connection_string import connection_string, default_login
 
 POLL_INTERVAL_S = 0.5
 PROGRESS_INTERVAL_S = 15

@@ -9,8 +9,8 @@ from urllib.request import Request as Asked
 from urllib.request import urlopen
 
 from core.http.message import Request
-from dashboard.request_context import PageRequest
-from dashboard.session import Session
+from ringstack.dashboard.request_context import PageRequest
+from ringstack.dashboard.session import Session
 from tests.dashboard.console_client import ConsoleClient, LoadedPage
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 

@@ -11,7 +11,7 @@ from urllib.request import HTTPCookieProcessor, Request, build_opener
 
 from lxml import html
 
-from dashboard.cookies import cookie_name_for
+from ringstack.dashboard.cookies import cookie_name_for
 from tests.support.running_cloud import RunningCloud
 
 

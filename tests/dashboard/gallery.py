@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-from dashboard.routes import PAGES
+from ringstack.dashboard.routes import PAGES
 from tests.dashboard import browser, gallery_data, pictures
 from tests.dashboard.cloud_resources import CloudResources
 from tests.support.running_cloud import RunningCloud

@@ -6,7 +6,7 @@ import json
 from functools import partial
 from typing import Any
 
-from dashboard.pages.compute.stack_creation import EXAMPLE_TEXTS
+from ringstack.dashboard.pages.compute.stack_creation import EXAMPLE_TEXTS
 from tests.dashboard.bare_metal_resources import enroll_node
 from tests.dashboard.cloud_resources import CloudResources
 from tests.dashboard.data_resources import create_in_cloud

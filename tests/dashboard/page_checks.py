@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from dashboard.pages.documentation import load_document, published_files
+from ringstack.dashboard.pages.documentation import load_document, published_files
 from tests.dashboard.console_client import LoadedPage
 from tests.support import load_clock
 from tests.support.console_harness import ConsoleHarness, ConsoleUser

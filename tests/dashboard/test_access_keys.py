@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from authd.identity_api import IamActions
-from dashboard.pages.identity import new_key
+from ringstack.dashboard.pages.identity import new_key
 from tests.dashboard.api_setup import login_details
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.iam_harness import document_of

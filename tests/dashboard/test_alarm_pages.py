@@ -11,7 +11,7 @@ from lxml import html
 
 from core.telemetry.alarm_query import UUID
 from core.telemetry.alarm_text import sentence
-from dashboard.pages.telemetry.alarm_metrics import METRICS, Target, choice_of, rule_for
+from ringstack.dashboard.pages.telemetry.alarm_metrics import METRICS, Target, choice_of, rule_for
 from ringstack.services.telemetry.alarms.evaluator import Evaluator
 from ringstack.services.telemetry.collection.pollsters import Pollsters
 from ringstack.services.telemetry.collection.resource_registry import (

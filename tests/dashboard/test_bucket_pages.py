@@ -8,9 +8,9 @@ from urllib.parse import quote, urlencode
 
 import pytest
 
-from dashboard.pages.storage.lifecycle import describe_rule
-from dashboard.pages.storage.s3_client import element
-from dashboard.request_context import encode_form_name
+from ringstack.dashboard.pages.storage.lifecycle import describe_rule
+from ringstack.dashboard.pages.storage.s3_client import element
+from ringstack.dashboard.request_context import encode_form_name
 from tests.dashboard.api_setup import add_user
 from tests.dashboard.console_client import LoadedPage
 from tests.support.console_harness import ConsoleHarness, ConsoleUser

@@ -18,11 +18,11 @@ from typing import Any, NamedTuple, cast
 import pytest
 from jinja2 import nodes
 
-from dashboard.pages.storage.lifecycle import FIELDS, cli_configuration
-from dashboard.pages.storage.s3_client import parse
-from dashboard.pages.telemetry.alarm_editor import create_commands
-from dashboard.pages.telemetry.alarm_metrics import METRICS
-from dashboard.render import CURL, TEMPLATES
+from ringstack.dashboard.pages.storage.lifecycle import FIELDS, cli_configuration
+from ringstack.dashboard.pages.storage.s3_client import parse
+from ringstack.dashboard.pages.telemetry.alarm_editor import create_commands
+from ringstack.dashboard.pages.telemetry.alarm_metrics import METRICS
+from ringstack.dashboard.render import CURL, TEMPLATES
 from tests.dashboard.console_client import ConsoleClient
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.running_cloud import RunningCloud
@@ -186,7 +186,7 @@ def commands_in(template: str, source: str) -> Iterator[Command]:
 def commands() -> list[Command]:
     sources = {
         path.stem: path.read_text()
-        for path in (Path(__file__).parents[2] / "dashboard" / "templates").iterdir()
+        for path in (Path(__file__).parents[2] / "ringstack/dashboard/templates").iterdir()
     }
     extracted = [item for name, text in sources.items() for item in commands_in(name, text)]
     context = cast("Any", SimpleNamespace(session=SimpleNamespace(project_id=QUOTED)))

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from dashboard.pages.compute.server_consoles import CONTROL_SEQUENCES
-from dashboard.pages.compute.server_detail import disks_of
-from dashboard.pages.compute.servers import addresses_of, state_of
-from dashboard.pages.network.networks import free_cidr
+from ringstack.dashboard.pages.compute.server_consoles import CONTROL_SEQUENCES
+from ringstack.dashboard.pages.compute.server_detail import disks_of
+from ringstack.dashboard.pages.compute.servers import addresses_of, state_of
+from ringstack.dashboard.pages.network.networks import free_cidr
 from tests.dashboard.api_setup import PUBLIC_KEY
 from tests.dashboard.console_client import ConsoleClient, LoadedPage
 from tests.dashboard.page_checks import wait_for_text

@@ -13,7 +13,7 @@ from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.loop import Agent, CommandLog
 from computed.contract import Capacity
 from computed.service import Service as ComputeService
-from dashboard.connection_string import connection_string, default_login
+from ringstack.dashboard.connection_string import connection_string, default_login
 from tests.dashboard.data_resources import FakeEngines
 from tests.support.compute_harness import LocalApi
 from tests.support.console_harness import ConsoleHarness, ConsoleUser

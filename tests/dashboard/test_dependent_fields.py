@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 
 from core.errors import Refused
-from dashboard.pages.network.security_groups import RULE_PRESETS, rule_from_form
+from ringstack.dashboard.pages.network.security_groups import RULE_PRESETS, rule_from_form
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 CIDR = "203.0.113.0/24"

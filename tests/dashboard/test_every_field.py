@@ -18,8 +18,8 @@ from urllib.parse import urljoin, urlsplit
 import pytest
 from lxml import html
 
-from dashboard.render import HERE
-from dashboard.routes import PAGES
+from ringstack.dashboard.render import HERE
+from ringstack.dashboard.routes import PAGES
 from tests.dashboard.fields.forms import Form, Values, parse_forms, pattern_of
 from tests.dashboard.fields.recorder import Exchange, Recorder
 from tests.dashboard.fields.resources import Resources

@@ -11,12 +11,12 @@ from urllib.parse import quote, urlencode
 import pytest
 
 from core.http.message import Request
-from dashboard.pages.resource_types import SOURCES
-from dashboard.pages.storage.folders import Row
-from dashboard.render import compress, render_anonymous
-from dashboard.request_context import ConsoleContext, PageRequest
-from dashboard.routes import PAGES
-from dashboard.session import Session
+from ringstack.dashboard.pages.resource_types import SOURCES
+from ringstack.dashboard.pages.storage.folders import Row
+from ringstack.dashboard.render import compress, render_anonymous
+from ringstack.dashboard.request_context import ConsoleContext, PageRequest
+from ringstack.dashboard.routes import PAGES
+from ringstack.dashboard.session import Session
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 
 API_CALLS_MAX = 6

@@ -25,7 +25,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from dashboard.pages.compute.stack_creation import EXAMPLE_TEXTS
+from ringstack.dashboard.pages.compute.stack_creation import EXAMPLE_TEXTS
 from tests.dashboard.browser import log_in, origin_of, watch_problems
 from tests.dashboard.cloud_resources import (
     LIST_PATHS,

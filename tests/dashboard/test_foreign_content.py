@@ -14,12 +14,12 @@ import pytest
 
 from core.http.client import Client
 from core.http.message import Request, Response
-from dashboard.login_links import PER_USER_MAX, LoginLinks
-from dashboard.pages.network.networks import free_cidr
-from dashboard.pages.storage.bucket_paths import breadcrumbs
-from dashboard.render import TEMPLATES
-from dashboard.request_context import ConsoleContext, PageRequest
-from dashboard.session import Session
+from ringstack.dashboard.login_links import PER_USER_MAX, LoginLinks
+from ringstack.dashboard.pages.network.networks import free_cidr
+from ringstack.dashboard.pages.storage.bucket_paths import breadcrumbs
+from ringstack.dashboard.render import TEMPLATES
+from ringstack.dashboard.request_context import ConsoleContext, PageRequest
+from ringstack.dashboard.session import Session
 from tests.dashboard.api_setup import api_request
 from tests.dashboard.console_client import ConsoleClient
 from tests.support.console_harness import ConsoleHarness, ConsoleUser

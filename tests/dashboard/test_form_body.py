@@ -6,7 +6,7 @@ import pytest
 from urllib3 import encode_multipart_formdata
 
 from core.errors import Refused
-from dashboard.form_body import FIELDS_MAX, Upload, parse_form
+from ringstack.dashboard.form_body import FIELDS_MAX, Upload, parse_form
 
 
 def test_uploaded_text_is_the_value_of_its_field() -> None:

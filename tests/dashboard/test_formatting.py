@@ -7,8 +7,8 @@ from urllib.parse import unquote
 
 import pytest
 
-from dashboard.render import is_harmless, moment, shell, size
-from dashboard.request_context import encode_form_name, error_message_of
+from ringstack.dashboard.render import is_harmless, moment, shell, size
+from ringstack.dashboard.request_context import encode_form_name, error_message_of
 
 
 @pytest.mark.parametrize(

@@ -14,8 +14,8 @@ import yaml
 
 from authd.assignment import grants, roles
 from authd.identity import users
-from dashboard.pages.identity.project_members import grants_of, roles_of
-from dashboard.pages.identity.projects import RESOURCES, Limit, heading
+from ringstack.dashboard.pages.identity.project_members import grants_of, roles_of
+from ringstack.dashboard.pages.identity.projects import RESOURCES, Limit, heading
 from store.record import Draft, ObjectName
 from tests.dashboard.api_setup import add_user, login_details
 from tests.support.console_harness import ConsoleHarness, ConsoleUser

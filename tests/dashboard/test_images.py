@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dashboard.pages.compute.images import infer_name_and_format, state_of
+from ringstack.dashboard.pages.compute.images import infer_name_and_format, state_of
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.web_server import WebServer
 

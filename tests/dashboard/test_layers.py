@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dashboard.charts.stack_graph import NODE_WIDTH, NODES_MAX, layout
+from ringstack.dashboard.charts.stack_graph import NODE_WIDTH, NODES_MAX, layout
 
 
 def stack_resources(needs: dict[str, str], status: str = "CREATE_COMPLETE") -> list[dict[str, Any]]:

@@ -13,7 +13,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import pytest
 
-from dashboard.routes import PAGES, find_route
+from ringstack.dashboard.routes import PAGES, find_route
 from tests.dashboard.bare_metal_resources import enroll_node
 from tests.dashboard.browser import origin_of
 from tests.dashboard.cloud_resources import CloudResources, wait_until

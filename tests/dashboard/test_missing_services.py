@@ -7,8 +7,8 @@ from functools import partial
 
 import pytest
 
-from dashboard.routes import PAGES
-from dashboard.services import REQUIRED_SERVICES, missing_for_page
+from ringstack.dashboard.routes import PAGES
+from ringstack.dashboard.services import REQUIRED_SERVICES, missing_for_page
 from tests.dashboard.console_client import ConsoleClient
 from tests.dashboard.page_checks import MENU_XPATH, disable_services, get_service_ids, wait_for_text
 from tests.support.console_harness import ConsoleHarness, ConsoleUser

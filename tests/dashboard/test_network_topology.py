@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from dashboard.charts.network_topology import TopologyNode, layout, ordered, topology_nodes, width
+from ringstack.dashboard.charts.network_topology import (
+    TopologyNode,
+    layout,
+    ordered,
+    topology_nodes,
+    width,
+)
 
 
 def network(name: str, *, outside: bool = False) -> dict[str, Any]:

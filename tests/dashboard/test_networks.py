@@ -14,7 +14,11 @@ from typing import Any
 import pytest
 
 from core.errors import Refused
-from dashboard.pages.network.security_groups import describe_remote, describe_rule, rule_from_form
+from ringstack.dashboard.pages.network.security_groups import (
+    describe_remote,
+    describe_rule,
+    rule_from_form,
+)
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.databases import recorded_statements
 

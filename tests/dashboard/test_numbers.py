@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from core.errors import Refused
-from dashboard.pages.network import security_groups
-from dashboard.pages.storage import lifecycle
+from ringstack.dashboard.pages.network import security_groups
+from ringstack.dashboard.pages.storage import lifecycle
 
 LONG_NUMBER = "9" * 5000
 

@@ -19,12 +19,12 @@ from core.errors import Refused, RingstackError
 from core.http.client import Reply
 from core.http.message import Request, Response
 from core.rpc.service_server import read_response_body
-from dashboard.login import validate_token
-from dashboard.pages.storage import object_move, zip_download
-from dashboard.pages.storage.object_rename import find_obstacle
-from dashboard.pages.storage.s3_client import Bucket, get_or_create_account
-from dashboard.pages.storage.zip_names import entry_names
-from dashboard.request_context import PageRequest, encode_form_name
+from ringstack.dashboard.login import validate_token
+from ringstack.dashboard.pages.storage import object_move, zip_download
+from ringstack.dashboard.pages.storage.object_rename import find_obstacle
+from ringstack.dashboard.pages.storage.s3_client import Bucket, get_or_create_account
+from ringstack.dashboard.pages.storage.zip_names import entry_names
+from ringstack.dashboard.request_context import PageRequest, encode_form_name
 from tests.dashboard.api_setup import add_user
 from tests.dashboard.console_client import LoadedPage
 from tests.support.console_harness import ADDRESS, TOKEN_COOKIE, ConsoleHarness, ConsoleUser

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from core.installation import Installation
-from dashboard.charts import ring_chart
-from dashboard.overview import Limit, health_items, limit_warnings, limits_of, summary
-from dashboard.pages.admin.common import headline
-from dashboard.pages.admin.requests import waterfall
-from dashboard.request_context import Reply
+from ringstack.dashboard.charts import ring_chart
+from ringstack.dashboard.overview import Limit, health_items, limit_warnings, limits_of, summary
+from ringstack.dashboard.pages.admin.common import headline
+from ringstack.dashboard.pages.admin.requests import waterfall
+from ringstack.dashboard.request_context import Reply
 from tests.dashboard.console_client import ConsoleClient
 from tests.support.running_cloud import RunningCloud
 

@@ -13,8 +13,8 @@ from urllib.parse import urlencode, urlsplit
 
 import pytest
 
-from dashboard.app import csp_source
-from dashboard.cookies import cookie_name_for
+from ringstack.dashboard.app import csp_source
+from ringstack.dashboard.cookies import cookie_name_for
 from tests.dashboard import browser
 from tests.dashboard.browser_setup import create_bucket
 from tests.dashboard.console_client import ConsoleClient

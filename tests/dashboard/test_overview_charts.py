@@ -15,8 +15,8 @@ from core.auth.policy import Policy
 from core.auth.service_token import SERVICE
 from core.errors import Unavailable
 from core.observability.metrics import Metrics
-from dashboard.overview import resource_summaries, summary
-from dashboard.pages.telemetry.request_series import quantile
+from ringstack.dashboard.overview import resource_summaries, summary
+from ringstack.dashboard.pages.telemetry.request_series import quantile
 from ringstack.services.telemetry.collection.requests import RequestCounter
 from ringstack.services.telemetry.local_measures import LocalMeasures
 from ringstack.services.telemetry.prometheus.scrape import Scrape, ScrapedSample, parse_exposition

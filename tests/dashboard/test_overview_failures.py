@@ -9,9 +9,9 @@ import sqlalchemy as sa
 
 from apid.services import SERVICES
 from blockd.db import volumes
-from dashboard.pages.listings import Resource
-from dashboard.pages.messaging.client import call_sns
-from dashboard.pages.resource_types import SOURCES, SOURCES_BY_SERVICE
+from ringstack.dashboard.pages.listings import Resource
+from ringstack.dashboard.pages.messaging.client import call_sns
+from ringstack.dashboard.pages.resource_types import SOURCES, SOURCES_BY_SERVICE
 from tests.dashboard.api_setup import api_context
 from tests.dashboard.console_client import ConsoleClient
 from tests.support.console_harness import ConsoleHarness, ConsoleUser

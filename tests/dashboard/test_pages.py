@@ -12,10 +12,10 @@ from urllib.request import Request, urlopen
 import pytest
 
 from core.auth.s3_signature import FOR_ORIGIN
-from dashboard.pages.storage import permissions
-from dashboard.pages.storage.object_deletion import DELETE_BATCH_SIZE
-from dashboard.pages.storage.objects import TEXT_PREVIEW_BYTES
-from dashboard.request_context import encode_form_name
+from ringstack.dashboard.pages.storage import permissions
+from ringstack.dashboard.pages.storage.object_deletion import DELETE_BATCH_SIZE
+from ringstack.dashboard.pages.storage.objects import TEXT_PREVIEW_BYTES
+from ringstack.dashboard.request_context import encode_form_name
 from tests.dashboard.cloud_resources import create_empty_objects
 from tests.dashboard.console_client import ConsoleClient, LoadedPage
 from tests.support.running_cloud import RunningCloud

@@ -7,8 +7,11 @@ from typing import Any
 
 import pytest
 
-from dashboard.pages.storage.bucket_access import error_line_suffix
-from dashboard.pages.storage.permissions import (
+from proxy.access.decision import AccessRequest, decide
+from proxy.access.principal import ANONYMOUS
+from proxy.access.public_access_block import ALL, ATTRIBUTE
+from ringstack.dashboard.pages.storage.bucket_access import error_line_suffix
+from ringstack.dashboard.pages.storage.permissions import (
     AccessSettings,
     list_permissions,
     public_read,
@@ -18,9 +21,6 @@ from dashboard.pages.storage.permissions import (
     with_statement,
     without_statement,
 )
-from proxy.access.decision import AccessRequest, decide
-from proxy.access.principal import ANONYMOUS
-from proxy.access.public_access_block import ALL, ATTRIBUTE
 
 BLOCK_SETTINGS = frozenset({"IgnorePublicAcls", "RestrictPublicBuckets"})
 PROJECT = "b" * 32

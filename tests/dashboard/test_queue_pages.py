@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from dashboard.pages.messaging import client
+from ringstack.dashboard.pages.messaging import client
 from ringstack.services.telemetry.collection.pollsters import Pollsters
 from ringstack.services.telemetry.service import Service as Telemetry
 from tests.dashboard.api_setup import api_context

@@ -11,12 +11,12 @@ import pytest
 from lxml import html
 
 from core.http.message import Request, Response
-from dashboard import guide_links, markdown
-from dashboard.app import Console
-from dashboard.pages import search
-from dashboard.pages.documentation import published_files
-from dashboard.pages.resource_types import SOURCES, Result
-from dashboard.routes import PAGES, find_route
+from ringstack.dashboard import guide_links, markdown
+from ringstack.dashboard.app import Console
+from ringstack.dashboard.pages import search
+from ringstack.dashboard.pages.documentation import published_files
+from ringstack.dashboard.pages.resource_types import SOURCES, Result
+from ringstack.dashboard.routes import PAGES, find_route
 from tests.dashboard.console_client import LoadedPage
 from tests.dashboard.page_checks import assert_resolves
 from tests.support.console_harness import SECRETS, ConsoleHarness, ConsoleUser, check_page

@@ -14,8 +14,8 @@ from computed.agent.loop import Agent, CommandLog
 from computed.contract import Capacity
 from computed.service import Service as ComputeService
 from core.errors import Refused
-from dashboard.pages.compute import servers as server_list
-from dashboard.pages.compute.server_request import (
+from ringstack.dashboard.pages.compute import servers as server_list
+from ringstack.dashboard.pages.compute.server_request import (
     LaunchForm,
     check_boot_volume,
     server_spec,

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from dashboard.app import Console
-from dashboard.cookies import REFRESH_COOKIE
-from dashboard.login_links import LoginLinks
+from ringstack.dashboard.app import Console
+from ringstack.dashboard.cookies import REFRESH_COOKIE
+from ringstack.dashboard.login_links import LoginLinks
 from tests.support.console_harness import ADDRESS, ConsoleHarness, ConsoleUser
 
 PAGE = "/console/account"

@@ -10,7 +10,7 @@ import pytest
 from lxml import html
 
 from core.errors import Refused
-from dashboard.pages.compute.stack_source import Source, files_by_path
+from ringstack.dashboard.pages.compute.stack_source import Source, files_by_path
 from tests.dashboard.console_client import LoadedPage
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.cost_limit import CostLimit

@@ -9,12 +9,12 @@ from collections.abc import Callable
 
 import pytest
 
-from dashboard.charts import units
-from dashboard.charts.axes import ValueAxis, time_ticks, value_axis
-from dashboard.charts.capacity import capacity_chart
-from dashboard.charts.time_series import Paths, Threshold, chart_of, paths_of
-from dashboard.pages.telemetry.range_queries import STEPS
-from dashboard.render import GZIP_LEVEL, TEMPLATES
+from ringstack.dashboard.charts import units
+from ringstack.dashboard.charts.axes import ValueAxis, time_ticks, value_axis
+from ringstack.dashboard.charts.capacity import capacity_chart
+from ringstack.dashboard.charts.time_series import Paths, Threshold, chart_of, paths_of
+from ringstack.dashboard.pages.telemetry.range_queries import STEPS
+from ringstack.dashboard.render import GZIP_LEVEL, TEMPLATES
 
 DAY_S = 86_400
 

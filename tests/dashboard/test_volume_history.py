@@ -9,9 +9,9 @@ import pytest
 
 from blockd.db import snapshots, volumes
 from core.http.message import Request
-from dashboard.pages.compute.servers import DETACH_S, detach_query
-from dashboard.pages.storage.volumes import recovery_window
-from dashboard.request_context import PageRequest
+from ringstack.dashboard.pages.compute.servers import DETACH_S, detach_query
+from ringstack.dashboard.pages.storage.volumes import recovery_window
+from ringstack.dashboard.request_context import PageRequest
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from volume.contract import BLOCK_BYTES, BLOCK_STORAGE
 

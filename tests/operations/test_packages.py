@@ -22,7 +22,7 @@ from cli.guest import image as guest_image
 from cli.main import find_system_tools
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
-from dashboard.pages.documentation import published_files
+from ringstack.dashboard.pages.documentation import published_files
 from tests.support import debian_image, packages, tool_install
 from tests.support.packages import SplitCloud, as_user, chroot_command, in_root, s3_client
 from tests.support.two_node_lab import until

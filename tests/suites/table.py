@@ -42,7 +42,7 @@ SUITES = {
     "lifecycle": Suite(
         "Data survives HTTPS, an upgrade, growth, a failover and a restore",
         "lifecycle/*",
-        f"{SERVICES} dashboard/ deploy/ sim/",
+        f"{SERVICES} ringstack/dashboard/ deploy/ sim/",
         exclusive=True,
     ),
     "openstack-api": Suite(
@@ -88,8 +88,8 @@ SUITES = {
     ),
     "console": Suite(
         "The console's pages and forms work in real browsers",
-        "dashboard/*",
-        f"{SERVICES} dashboard/ {GUIDES}",
+        "ringstack/dashboard/*",
+        f"{SERVICES} ringstack/dashboard/ {GUIDES}",
     ),
     "consistency": Suite(
         "Invariants hold in simulations and models, with a crash at any step",
@@ -104,12 +104,12 @@ SUITES = {
     "high-availability": Suite(
         "Three nodes keep serving when any one is killed, frozen or cut off",
         "ha/* system/test_node_differences* system/test_shared_settings*",
-        f"{SERVICES} dashboard/ sim/ {GUIDES}",
+        f"{SERVICES} ringstack/dashboard/ sim/ {GUIDES}",
     ),
     "operations": Suite(
         "Backups, rollbacks, packages, logs and monitoring work as documented",
         "operations/* system/test_example_service* system/test_optional_services* tidy/*",
-        f"{SERVICES} dashboard/ deploy/ examples/ sim/ .github/ {GUIDES}",
+        f"{SERVICES} ringstack/dashboard/ deploy/ examples/ sim/ .github/ {GUIDES}",
     ),
     "fuzz": Suite(
         "Hostile or damaged bytes crash no parser",

@@ -38,11 +38,11 @@ from core.service.context import CatalogEntry, ServiceContext
 from core.settings.identity import IdentitySettings
 from core.settings.image import ImageSettings
 from core.settings.smtp import SmtpSettings
-from dashboard.app import Console
-from dashboard.cookies import cookie_name_for
-from dashboard.login_links import LoginLinks
-from dashboard.request_context import ConsoleContext, PageRequest
-from dashboard.request_context import Reply as ApiReply
+from ringstack.dashboard.app import Console
+from ringstack.dashboard.cookies import cookie_name_for
+from ringstack.dashboard.login_links import LoginLinks
+from ringstack.dashboard.request_context import ConsoleContext, PageRequest
+from ringstack.dashboard.request_context import Reply as ApiReply
 from ringstack.services.telemetry.contract import Measures
 from ringstack.services.telemetry.local_measures import LocalMeasures
 from ringstack.services.telemetry.points import MemoryPoints

@@ -8,7 +8,7 @@ from urllib.parse import urljoin, urlsplit
 
 from lxml import html
 
-from dashboard.routes import PAGES
+from ringstack.dashboard.routes import PAGES
 
 Values = dict[str, list[str]]
 CONTROLS = "self::input or self::select or self::textarea or self::button"

@@ -14,7 +14,7 @@ from urllib3 import encode_multipart_formdata
 
 from core.http.message import Request, Response
 from core.rpc.service_server import read_response_body
-from dashboard.app import Console
+from ringstack.dashboard.app import Console
 from tests.dashboard.fields.forms import Form, Values
 from tests.dashboard.fields.samples import DIRECTORY, UPLOAD_NAME
 from tests.support.console_harness import ADDRESS, TOKEN_COOKIE, ConsoleHarness, ConsoleUser

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from dashboard.pages.compute.server_request import NEW_KEY
+from ringstack.dashboard.pages.compute.server_request import NEW_KEY
 from tests.dashboard.api_setup import PUBLIC_KEY
 from tests.support.console_harness import PASSWORD
 from tests.support.tls_certificates import self_signed

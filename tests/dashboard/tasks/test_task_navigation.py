@@ -8,8 +8,8 @@ from urllib.parse import urljoin
 import pytest
 
 from core.auth.renewal_key import HEADER
-from dashboard.cookies import REFRESH_COOKIE
-from dashboard.pages.documentation import published_files
+from ringstack.dashboard.cookies import REFRESH_COOKIE
+from ringstack.dashboard.pages.documentation import published_files
 from tests.dashboard import browser
 from tests.dashboard.cloud_resources import CloudResources
 from tests.dashboard.console_client import ConsoleClient

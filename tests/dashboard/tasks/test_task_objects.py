@@ -10,8 +10,8 @@ from urllib.request import urlopen
 
 import pytest
 
-from dashboard.pages.storage.object_move import MOVE_BATCH_SIZE
-from dashboard.pages.storage.zip_download import RANGE_BYTES
+from ringstack.dashboard.pages.storage.object_move import MOVE_BATCH_SIZE
+from ringstack.dashboard.pages.storage.zip_download import RANGE_BYTES
 from tests.dashboard.browser import origin_of
 from tests.dashboard.cloud_resources import CloudResources, create_empty_objects
 from tests.support.running_cloud import RunningCloud

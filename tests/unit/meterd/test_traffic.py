@@ -14,8 +14,8 @@ from core.errors import Unavailable
 from core.http.client import Reply
 from core.http.message import Request, Response
 from core.telemetry.traffic import BUCKETS_MAX, Report
-from dashboard.pages.telemetry.measurements import bucket_expression, volume_expression
 from proxy.traffic import BUCKET_CONTEXT_KEY, Traffic
+from ringstack.dashboard.pages.telemetry.measurements import bucket_expression, volume_expression
 from ringstack.services.telemetry.alarms.evaluator import Evaluator
 from ringstack.services.telemetry.collection.pollsters import IS_BUCKET, Pollsters
 from ringstack.services.telemetry.collection.resource_registry import ResourceRegistry

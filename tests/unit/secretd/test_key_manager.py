@@ -15,7 +15,7 @@ from core.errors import NotFound, Refused
 from core.http.server import Request
 from core.sql import rows
 from core.timestamps import format_seconds
-from dashboard.request_context import PageRequest, Reply
+from ringstack.dashboard.request_context import PageRequest, Reply
 from ringstack.services.key_manager import entities, service
 from ringstack.services.key_manager.certificates import parse_certificate
 from ringstack.services.key_manager.secret_api import SecretAPI, TlsCertificate
