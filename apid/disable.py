@@ -24,7 +24,7 @@ from core.installation import Installation
 from core.sql import rows
 from core.sql.database import Database
 from core.sql.schema_upgrade import migrate, read_revisions
-from noded.database_cluster.record import reachable_url
+from ringstack.noded.database_cluster.record import reachable_url
 
 
 async def disable_services(database: Database, names: Collection[str]) -> list[str]:

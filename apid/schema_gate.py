@@ -69,7 +69,7 @@ async def _next_event(env: Env, installation: Installation, relay: IdentityRelay
         return ""
     membership = Trust(installation.identity).membership()
     if not is_active(installation, SHARED_FORMAT_MAX):
-        from noded.format_agreement import query_formats
+        from ringstack.noded.format_agreement import query_formats
 
         reports = await query_formats(env, installation, membership.members)
         names = [member.name for member in membership.members]
@@ -149,7 +149,7 @@ async def _back_up_and_migrate(
     migrations: Sequence[Migration],
     report: Callable[[str], None],
 ) -> None:
-    from noded.pre_upgrade_backup import back_up_before_upgrade
+    from ringstack.noded.pre_upgrade_backup import back_up_before_upgrade
 
     report("the backup that precedes the database migration")
     try:

@@ -138,7 +138,9 @@ SERVICES = (
     ServiceEntry("operate", "apid.operate"),
 )
 # Not a service: it has no API, and only `ringstack ha enable` creates its tables.
-CLUSTER_STATE = ServiceEntry("cluster", "noded.cluster_state", version_table="cluster_version")
+CLUSTER_STATE = ServiceEntry(
+    "cluster", "ringstack.noded.cluster_state", version_table="cluster_version"
+)
 SCHEMA_OWNERS = tuple(entry for entry in (*SERVICES, CLUSTER_STATE) if entry.version_table)
 OPTIONAL = tuple(entry.name for entry in SERVICES if entry.optional)
 COMPUTE = "compute"  # Not a service: `--without compute` disables the guests of one machine.

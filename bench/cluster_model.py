@@ -13,7 +13,6 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from noded.peer_rotation import PeerRotation, peers_per_round
 from objectd import maintenance_wire, wire
 from objectd.maintenance_wire import INDEX, PartitionLists
 from ring.build import build
@@ -23,6 +22,7 @@ from ring.epoch import Epoch
 from ring.file import encode_epoch
 from ring.policy import Policy
 from ring.settings import PART_POWER_DEFAULT, Settings
+from ringstack.noded.peer_rotation import PeerRotation, peers_per_round
 from store.repair.plan import DeviceSummary, plan_piece_repair, plan_range_repair
 from store.repair.sharing import SharedPartitions
 from store.repair.tables import PAGE_PARTITIONS, summary_of

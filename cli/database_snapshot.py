@@ -16,15 +16,15 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from apid.services import SCHEMA_OWNERS, ServiceEntry
 from core.errors import Refused, Unavailable, describe
 from core.sql.migration import config_of
-from noded.backup.snapshot import (
+from ringstack.noded.backup.snapshot import (
     SEQUENCES_TABLE,
     connect_postgresql,
     quoted,
     service_tables,
     table_names,
 )
-from noded.cluster_state.cache import TOKENS
-from noded.cluster_state.tables import document
+from ringstack.noded.cluster_state.cache import TOKENS
+from ringstack.noded.cluster_state.tables import document
 
 CANCELLED = "The operation was cancelled, because the database was restored from a backup."
 # The tables with an operation status, and the column that explains a failure.

@@ -27,7 +27,7 @@ def restore_owner(installation: Installation) -> None:
     if os.geteuid() or not installation.exists or not installation.data.stat().st_uid:
         return
     # Imported here because it is slow to load.
-    from noded.device_cluster_record import device_paths
+    from ringstack.noded.device_cluster_record import device_paths
 
     directories = {installation.data}
     with contextlib.suppress(RingstackError):

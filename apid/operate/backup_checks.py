@@ -14,10 +14,10 @@ from core.backup_status import (
 )
 from core.duration import duration
 from core.installation import Installation
-from noded.backup.contents import is_primary, keys_digest
-from noded.backup.recovery_key import was_shown
-from noded.cluster_state.checkout import has_controllers
-from noded.primary import membership_of
+from ringstack.noded.backup.contents import is_primary, keys_digest
+from ringstack.noded.backup.recovery_key import was_shown
+from ringstack.noded.cluster_state.checkout import has_controllers
+from ringstack.noded.primary import membership_of
 
 GRACE_HOURS = 24  # A copy is recent until this long after the next one was due.
 GUIDE = "docs/operations/backup.md"

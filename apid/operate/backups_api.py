@@ -23,9 +23,9 @@ from core.backup_status import (
 from core.errors import RingstackError, describe
 from core.installation import Config
 from core.json_types import JsonObject
-from noded.backup.contents import is_primary
-from noded.backup.recovery_key import was_shown
-from noded.backup.retention import created_us_of
+from ringstack.noded.backup.contents import is_primary
+from ringstack.noded.backup.recovery_key import was_shown
+from ringstack.noded.backup.retention import created_us_of
 from store.cluster_store import ClusterStore
 
 LISTING_TTL_S = 1.0
@@ -95,7 +95,11 @@ class BackupsApi:
 
     async def _list(self, kind: str) -> list[str]:
         # Imported here, because most API processes never list backups.
-        from noded.backup.destinations import StoreDestination, archive_names, open_destination
+        from ringstack.noded.backup.destinations import (
+            StoreDestination,
+            archive_names,
+            open_destination,
+        )
 
         installation = self._service.installation
         cloud_id = installation.config().installation

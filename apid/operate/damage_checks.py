@@ -83,7 +83,7 @@ def queue_finding(problem: Problem) -> Finding:
 
 
 async def _check_daemon(name: str, ports: dict[str, int]) -> list[Finding]:
-    from noded.scraping import METRICS, fetch_exposition  # It imports telemetry.
+    from ringstack.noded.scraping import METRICS, fetch_exposition  # It imports telemetry.
 
     try:
         return (

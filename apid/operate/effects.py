@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 from core.clock_skew import SKEW_MAX_S, describe_skew
 from core.reserved_space import LOW_SPACE_BYTES
-from noded.database_cluster.verdict import UNAVAILABLE, Health
-from noded.node_report import NodeReport
 from objectd.wire import DeviceStatus
 from ring.epoch import Epoch
+from ringstack.noded.database_cluster.verdict import UNAVAILABLE, Health
+from ringstack.noded.node_report import NodeReport
 from store.availability import SAMPLED_PARTITIONS, available_fraction
 
 DATA = "objects, volumes, images and queues"

@@ -12,11 +12,11 @@ from core.errors import RingstackError
 from core.installation import Installation
 from core.rpc.mtls import Trust
 from core.sql.database import Connection
-from noded.cluster_state import state_rows, transactions
-from noded.cluster_state.lease import Lease
-from noded.database_cluster.health import query_health
-from noded.database_cluster.verdict import Health
 from ring.store import RingStore
+from ringstack.noded.cluster_state import state_rows, transactions
+from ringstack.noded.cluster_state.lease import Lease
+from ringstack.noded.database_cluster.health import query_health
+from ringstack.noded.database_cluster.verdict import Health
 
 DATABASE_TIMEOUT_S = 5.0
 FREE_RATIO_MIN = 0.15  # As in the alert RingstackDatabaseSpaceLow.

@@ -22,11 +22,11 @@ from core.errors import RingstackError
 from core.http.server_certificate import certificate_expiry
 from core.installation import Installation
 from core.rpc.link import Link
-from noded.primary import membership_of
 from objectd import wire
 from ring.epoch import Epoch
 from ring.local import objectd_name
 from ring.store import RingStore, local_devices
+from ringstack.noded.primary import membership_of
 
 RESPONSE_TIMEOUT_S = 3.0
 CERTIFICATE_DAYS_MIN = 14

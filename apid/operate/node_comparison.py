@@ -9,7 +9,7 @@ from apid.operate.effects import NodeView, node_effects
 from apid.operate.health_checks import Finding
 from core.clock_skew import SKEW_MAX_S, SKEW_NOTICE_S, describe_skew
 from core.duration import duration
-from noded.node_report import OFF, ON
+from ringstack.noded.node_report import OFF, ON
 
 OLDER_RELEASE = "an older release"
 # Nodes are not synchronized in these settings, and an operator may intend a difference.

@@ -11,11 +11,11 @@ from core.installation import Installation
 from core.rpc.link import Link
 from core.rpc.membership import Member, Membership
 from core.rpc.mtls import Trust
-from noded import wire
-from noded.gossip import call_node
-from noded.primary import membership_of
 from ring.local import devices_of
 from ring.store import RingStore
+from ringstack.noded import wire
+from ringstack.noded.gossip import call_node
+from ringstack.noded.primary import membership_of
 
 RESPONSE_TIMEOUT_S = 3.0
 

@@ -74,9 +74,9 @@ def _supervised_processes(installation: Installation, supervisor: str) -> list[d
 
 def _database_programs(installation: Installation, state: DaemonState) -> list[int]:
     """Return the PIDs of the programs that a daemon of the managed database runs."""
-    if state.module != "noded.database_cluster.main":
+    if state.module != "ringstack.noded.database_cluster.main":
         return []
-    from noded.database_cluster.process import program_pids
+    from ringstack.noded.database_cluster.process import program_pids
 
     return program_pids(installation, state)
 

@@ -20,7 +20,6 @@ from core.errors import Conflict, NotFound, Refused
 from core.installation import IDENTITY, RENAMING, Installation
 from core.real import check_writable, chown_to_owner, make_directory
 from core.rpc.mtls import Trust
-from noded.cluster_state import checkout
 from ring.device import Device
 from ring.draft import Draft
 from ring.epoch import Epoch
@@ -29,6 +28,7 @@ from ring.local import devices_of
 from ring.new_devices import next_address, next_name
 from ring.plan import Plan, bytes_by_device, summarize_moves
 from ring.store import RingStore
+from ringstack.noded.cluster_state import checkout
 
 if TYPE_CHECKING:
     from ring.build import Change

@@ -7,10 +7,15 @@ from collections.abc import Iterator
 from apid.operate.health_checks import Finding
 from core.errors import Corrupt
 from core.installation import Installation
-from noded.cluster_state.checkout import has_controllers
-from noded.cluster_state.settings import items
-from noded.cluster_state.settings.local_copy import scope_of
-from noded.cluster_state.settings.state import copies_directory, is_sharing, read_state, read_status
+from ringstack.noded.cluster_state.checkout import has_controllers
+from ringstack.noded.cluster_state.settings import items
+from ringstack.noded.cluster_state.settings.local_copy import scope_of
+from ringstack.noded.cluster_state.settings.state import (
+    copies_directory,
+    is_sharing,
+    read_state,
+    read_status,
+)
 
 NAME = "shared settings"
 

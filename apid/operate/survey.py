@@ -17,11 +17,11 @@ from core.installation import Installation
 from core.rpc.link import Link
 from core.rpc.membership import Member
 from core.rpc.mtls import Trust
-from noded import wire
-from noded.database_cluster.health import query_health
-from noded.database_cluster.record import is_managed
-from noded.gossip import call_node
-from noded.node_report import NodeReport, build_report
+from ringstack.noded import wire
+from ringstack.noded.database_cluster.health import query_health
+from ringstack.noded.database_cluster.record import is_managed
+from ringstack.noded.gossip import call_node
+from ringstack.noded.node_report import NodeReport, build_report
 from store.cluster import Cluster
 from store.connect import connect
 from store.statuses import statuses_of

@@ -19,17 +19,17 @@ from cli.options import data_option, json_option
 from core.backup_status import STORE, configured_kinds
 from core.errors import Conflict, NotFound, Refused, RingstackError, describe
 from core.installation import Installation
-from noded import key_rotation
-from noded.backup import archive, recovery_key
-from noded.backup.archive import Manifest
-from noded.backup.contents import is_primary
-from noded.backup.create import copy_durably
-from noded.backup.destinations import archive_names, open_destination
-from noded.backup.job import back_up, back_up_to_file
-from noded.backup.retention import NAME, archive_name
-from noded.backup.snapshot import check_integrity
-from noded.cluster_state.checkout import has_controllers
-from noded.database_cluster.record import is_managed
+from ringstack.noded import key_rotation
+from ringstack.noded.backup import archive, recovery_key
+from ringstack.noded.backup.archive import Manifest
+from ringstack.noded.backup.contents import is_primary
+from ringstack.noded.backup.create import copy_durably
+from ringstack.noded.backup.destinations import archive_names, open_destination
+from ringstack.noded.backup.job import back_up, back_up_to_file
+from ringstack.noded.backup.retention import NAME, archive_name
+from ringstack.noded.backup.snapshot import check_integrity
+from ringstack.noded.cluster_state.checkout import has_controllers
+from ringstack.noded.database_cluster.record import is_managed
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 KEY_FILE_CHARS_MAX = 1 << 16
@@ -336,7 +336,7 @@ def _find_devices(directories: Sequence[Path]) -> list[Path]:
 
 def _offline_devices(installation: Installation, directories: Sequence[Path]) -> list[Path]:
     """Return the devices to read directly, or [] to use the running cloud's object store."""
-    from noded.device_cluster_record import device_paths
+    from ringstack.noded.device_cluster_record import device_paths
 
     if not directories and installation.exists:
         return [] if installation.supervisor_pid() else device_paths(installation)

@@ -18,7 +18,6 @@ from cli.fsck.scratch_index import MemoryBudget
 from core.errors import Conflict, Corrupt, NotFound, Unavailable
 from core.installation import IDENTITY
 from core.real import RealEnv
-from noded.backup.destinations import ACCOUNT, CONTAINER
 from objectd import wire
 from objectd.device import Device
 from objectd.index import rows
@@ -26,6 +25,7 @@ from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer
 from objectd.state import followed_ring
 from ring.epoch import account_range_id
+from ringstack.noded.backup.destinations import ACCOUNT, CONTAINER
 from store import names
 from store.blobs import Blobs
 from store.body import read_extents

@@ -18,11 +18,11 @@ from cli.ha.sqlite_move import create_database
 from core.errors import Conflict, Refused, Unavailable
 from core.installation import Installation
 from core.real import RealEnv
-from noded.controllers import query_status, require_signer
-from noded.database_cluster import messages
-from noded.database_cluster.layout import Seat
-from noded.database_cluster.messages import NodeReport
-from noded.database_cluster.record import read_record
+from ringstack.noded.controllers import query_status, require_signer
+from ringstack.noded.database_cluster import messages
+from ringstack.noded.database_cluster.layout import Seat
+from ringstack.noded.database_cluster.messages import NodeReport
+from ringstack.noded.database_cluster.record import read_record
 
 BOOTSTRAP_TIMEOUT_S = 180.0
 GUIDE = "docs/operations/backup.md"

@@ -13,8 +13,8 @@ from cli.fsck.offline import identity_in
 from core.errors import Conflict, NotFound
 from core.installation import IDENTITY, Installation
 from core.real import RealEnv
-from noded.primary import membership_of
 from ring.store import local_devices
+from ringstack.noded.primary import membership_of
 
 
 def check_stopped(installation: Installation) -> None:

@@ -31,16 +31,16 @@ from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, Refused
 from core.installation import CONFIG, RESTORING, Installation
 from core.real import RealEnv, make_directory, sync_directory, write_durably
-from noded import device_cluster_record
-from noded.backup import archive
-from noded.backup.archive import Manifest
-from noded.backup.contents import is_primary, selected_files
-from noded.backup.create import copy_durably
-from noded.backup.recovery_key import mark_shown
-from noded.cluster_state.checkout import has_controllers
-from noded.database_cluster.record import is_managed
-from noded.primary import membership_of
 from ring.store import local_devices
+from ringstack.noded import device_cluster_record
+from ringstack.noded.backup import archive
+from ringstack.noded.backup.archive import Manifest
+from ringstack.noded.backup.contents import is_primary, selected_files
+from ringstack.noded.backup.create import copy_durably
+from ringstack.noded.backup.recovery_key import mark_shown
+from ringstack.noded.cluster_state.checkout import has_controllers
+from ringstack.noded.database_cluster.record import is_managed
+from ringstack.noded.primary import membership_of
 
 Report = Callable[[str], None]
 

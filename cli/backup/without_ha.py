@@ -23,12 +23,12 @@ from core.installation import Config, Installation, identity_url
 from core.real import sync_directory
 from core.rpc.membership import Membership
 from core.rpc.mtls import AUTHORITY_KEY
-from noded import certificate_authority
-from noded.backup.snapshot import SEQUENCES_TABLE, quoted, table_names
-from noded.cluster_state.settings.state import state_path
-from noded.database_cluster.layout import host_of
-from noded.database_cluster.record import ha_directory
-from noded.primary import membership_of
+from ringstack.noded import certificate_authority
+from ringstack.noded.backup.snapshot import SEQUENCES_TABLE, quoted, table_names
+from ringstack.noded.cluster_state.settings.state import state_path
+from ringstack.noded.database_cluster.layout import host_of
+from ringstack.noded.database_cluster.record import ha_directory
+from ringstack.noded.primary import membership_of
 
 # A lost controller may have signed lists that no remaining node has received.
 VERSION_GAP = 1000

@@ -11,8 +11,8 @@ from apid.operate.health_checks import Finding
 from core.backup_status import UNCHECKED_RESTORE, backup_directory
 from core.errors import RingstackError, describe
 from core.installation import RESTORING, Installation
-from noded.backup.contents import is_primary
-from noded.backup.recovery_key import was_shown
+from ringstack.noded.backup.contents import is_primary
+from ringstack.noded.backup.recovery_key import was_shown
 
 DIRECTORY_TIMEOUT_S = 5.0
 
@@ -21,7 +21,7 @@ def check_backup_directory(installation: Installation) -> Iterator[Finding]:
     """Check that `backup.directory` is present now, on a node that would write to it."""
     if not installation.config().backup.directory or not is_primary(installation):
         return
-    from noded.backup.destinations import DirectoryDestination  # Imports the S3 client.
+    from ringstack.noded.backup.destinations import DirectoryDestination  # Imports the S3 client.
 
     problems = [f"backup.directory does not respond within {DIRECTORY_TIMEOUT_S:.0f} s"]
 

@@ -102,8 +102,8 @@ def refresh_bundle(installation: Installation, config: Config) -> list[str]:
 
 async def _fetch(member: Member, key: bytes, trust: Trust) -> bytes | None:
     """Return a node's generated certificate, b"" if it uses none, or None without a response."""
-    from noded import wire
-    from noded.gossip import call_node
+    from ringstack.noded import wire
+    from ringstack.noded.gossip import call_node
 
     link = Link(RealEnv(), member.address, key, trust=trust, node=member.name)
     try:

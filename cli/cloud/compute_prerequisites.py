@@ -136,7 +136,7 @@ def install(report: Callable[[str], None] = lambda _: None) -> None:
         RingstackError: HAProxy could not be installed.
     """
     from cli.guest.image import missing_packages as missing_for_image
-    from noded.database_cluster import packages as cluster_packages
+    from ringstack.noded.database_cluster import packages as cluster_packages
 
     missing = {*missing_packages(), *missing_tool_packages(), *missing_for_image()}
     if package_names := sorted(missing - {HAPROXY}):

@@ -29,8 +29,8 @@ from cli.settings.desired import ENVIRONMENT, RETAINED, DesiredSettings
 from cli.settings.schema import SETTINGS, Values, describe_invalid, describe_unknown
 from core.errors import Conflict, Refused, RingstackError
 from core.installation import Installation
-from noded.cluster_state.settings.items import CERTIFICATE, FEDERATION
-from noded.cluster_state.settings.validation import check_file
+from ringstack.noded.cluster_state.settings.items import CERTIFICATE, FEDERATION
+from ringstack.noded.cluster_state.settings.validation import check_file
 
 HIDDEN = "(hidden)"
 

@@ -162,7 +162,7 @@ def desired_config(desired: DesiredSettings) -> Config:
 
 def _cluster_database(desired: DesiredSettings, applied: Config, settings: NodeSettings) -> str:
     """Return the database URL. That of a managed database follows the node's directory and port."""
-    from noded.database_cluster.record import is_managed, managed_url
+    from ringstack.noded.database_cluster.record import is_managed, managed_url
 
     if not is_managed(applied.database):
         return settings.database
@@ -265,7 +265,7 @@ def check_changes(
 
     serves_other_nodes = applied.cluster_listen and not (applied.identity or applied.database)
     if (keys := changed(*ADDRESS_SETTINGS)) and serves_other_nodes:
-        from noded.primary import membership_of
+        from ringstack.noded.primary import membership_of
 
         if len(membership_of(installation).members) > 1:
             text = "cannot change, because other nodes use this address to reach the APIs"

@@ -234,7 +234,7 @@ def create_data_dir(installation: Installation, config: Config, devices: tuple[s
         store.write(build(draft, None).epoch)
         store.write_draft(draft)
     if config.cluster_listen is not None:
-        from noded.primary import create_cluster
+        from ringstack.noded.primary import create_cluster
 
         create_cluster(installation, config)
     release = installed_release()

@@ -74,7 +74,7 @@ def token(data: Path) -> None:
 @data_option
 def rotate(data: Path) -> None:
     """Replace the bearer token. Within seconds, all nodes reject the previous token."""
-    from noded import key_rotation
+    from ringstack.noded import key_rotation
 
     key_rotation.rotate(Installation(data), KIND)
     click.echo("the token was replaced: give Prometheus the output of `ringstack metrics token`")

@@ -30,8 +30,8 @@ def check_services_changeable(
             "node first, then start this node with --force-services",
         )
     if config.database and config.cluster_listen:
-        from noded.database_cluster.record import is_managed
-        from noded.primary import membership_of
+        from ringstack.noded.database_cluster.record import is_managed
+        from ringstack.noded.primary import membership_of
 
         if is_managed(config.database):
             raise Conflict(

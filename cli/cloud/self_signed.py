@@ -23,7 +23,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from core.installation import Installation
 from core.real import make_directory, write_durably
-from noded.certificate_authority import NOT_AFTER, NOT_BEFORE
+from ringstack.noded.certificate_authority import NOT_AFTER, NOT_BEFORE
 
 # macOS rejects certificates that are valid for more than 825 days.
 LIFETIME = dt.timedelta(days=800)

@@ -10,9 +10,9 @@ import click
 from cli.settings.desired import DesiredSettings
 from core.errors import Conflict, Unavailable
 from core.installation import Config, Installation
-from noded.cluster_state.checkout import has_controllers
-from noded.cluster_state.settings import items
-from noded.cluster_state.settings.state import (
+from ringstack.noded.cluster_state.checkout import has_controllers
+from ringstack.noded.cluster_state.settings import items
+from ringstack.noded.cluster_state.settings.state import (
     active_state,
     copies_directory,
     locked,
@@ -30,11 +30,11 @@ def settings_authority(installation: Installation) -> str:
 
 async def _check_authority(installation: Installation) -> None:
     if has_controllers(installation):
-        from noded.cluster_state.settings.sync import check_database
+        from ringstack.noded.cluster_state.settings.sync import check_database
 
         await check_database(installation)
     else:
-        from noded.cluster_state.settings.primary_rows import check_primary
+        from ringstack.noded.cluster_state.settings.primary_rows import check_primary
 
         await check_primary(installation)
 

@@ -319,7 +319,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     Raises:
         Unavailable: The start failed. The message includes the last log lines.
     """
-    from noded import device_cluster_record
+    from ringstack.noded import device_cluster_record
 
     check_keys_not_lost(installation)
     upgrade_node(installation)
@@ -337,7 +337,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
         keyring.create(installation.object_keys, RealEnv())
     device_cluster_record.adopt_newer(installation)
     if is_member:
-        from noded.cluster_state.settings.catch_up import adopt_protections
+        from ringstack.noded.cluster_state.settings.catch_up import adopt_protections
 
         if adopt_protections(installation):
             refresh_self_signed_certificate(installation)

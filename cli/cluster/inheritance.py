@@ -9,8 +9,8 @@ import msgspec
 from apid.operate.shared_settings_checks import check_shared_settings
 from cli.settings.desired import DesiredSettings
 from core.installation import Installation
-from noded import wire
-from noded.cluster_state.settings.items import CERTIFICATE
+from ringstack.noded import wire
+from ringstack.noded.cluster_state.settings.items import CERTIFICATE
 
 
 def inherit_certificate(desired: DesiredSettings, response: wire.JoinResponse) -> None:

@@ -47,11 +47,11 @@ from core.rpc.link import Link
 from core.rpc.membership import Member, Membership
 from core.rpc.mtls import MEMBERSHIP_FILE, Trust
 from core.shared_format import FormatState, check_release
-from noded import controllers, wire
-from noded.cluster_state import checkout
-from noded.database_cluster.record import is_managed, managed_url
-from noded.gossip import accept_membership, call_node
 from ring.store import RingStore
+from ringstack.noded import controllers, wire
+from ringstack.noded.cluster_state import checkout
+from ringstack.noded.database_cluster.record import is_managed, managed_url
+from ringstack.noded.gossip import accept_membership, call_node
 
 RESPONSE_TIMEOUT_S = 3.0
 NODE_STARTUP_S = 10.0  # A node daemon starts listening shortly after `up` returns.
@@ -81,7 +81,7 @@ node.add_command(undrain)
 )
 def token(data: Path, *, as_json: bool, valid_minutes: int) -> None:
     """Create a single-use join token for a new node."""
-    from noded import primary
+    from ringstack.noded import primary
 
     installation = Installation(data)
     membership = primary.membership_of(installation)
@@ -231,8 +231,8 @@ def wait_for_managed_database(installation: Installation) -> None:
     """Give the controllers of a managed database some time to admit this new node."""
     if not is_managed(installation.config().database):
         return
-    from noded.database_cluster.inspection import supervised_daemons
-    from noded.database_cluster.packages import missing_packages
+    from ringstack.noded.database_cluster.inspection import supervised_daemons
+    from ringstack.noded.database_cluster.packages import missing_packages
 
     deadline = time.monotonic() + (0 if missing_packages(is_controller=False) else ADMISSION_S)
     while supervised_daemons(installation).get("apid") and time.monotonic() < deadline:
@@ -249,8 +249,8 @@ def become_member(
         Conflict: The node conflicts with the cluster's state.
         Unavailable: The cluster is unreachable.
     """
-    from noded import certificate_authority, join_client
-    from noded.join_token import decode_token
+    from ringstack.noded import certificate_authority, join_client
+    from ringstack.noded.join_token import decode_token
 
     fingerprint, secret = decode_token(token_text)
     make_directory(installation.data)
@@ -289,8 +289,8 @@ def store_join_response(
         Corrupt: The response is invalid.
         Refused: This release does not support the cluster's shared format.
     """
-    from noded import certificate_authority as authority
     from ring.file import decode_epoch
+    from ringstack.noded import certificate_authority as authority
 
     promised = max(response.data_format, response.promised_format)
     formats = FormatState(installed_release(), response.data_format, promised)
@@ -329,7 +329,7 @@ def store_join_response(
         msgspec.json.decode(response.secrets, type=Secrets),
     )
     if response.shared_items:
-        from noded.cluster_state.settings.joining import import_entries
+        from ringstack.noded.cluster_state.settings.joining import import_entries
 
         import_entries(installation, response.shared_items)
 
@@ -349,7 +349,7 @@ def is_remote_loopback(url: str, config: Config) -> bool:
 @json_option
 def list_(data: Path, *, as_json: bool) -> None:
     """List the nodes with their address, region, zone, devices and state."""
-    from noded.primary import membership_of
+    from ringstack.noded.primary import membership_of
 
     installation = Installation(data)
     membership = membership_of(installation)
@@ -376,7 +376,7 @@ def list_(data: Path, *, as_json: bool) -> None:
 @json_option
 def repair(data: Path, *, as_json: bool) -> None:
     """Compare the replicas on all nodes now, and repair any differences."""
-    from noded.primary import membership_of
+    from ringstack.noded.primary import membership_of
 
     installation = Installation(data)
     unreachable = asyncio.run(repair_now(installation, membership_of(installation)))
@@ -410,7 +410,7 @@ async def repair_now(installation: Installation, membership: Membership) -> list
 
 def is_reachable(installation: Installation, name: str) -> bool:
     """Return True if the daemon of the named node is reachable from here."""
-    from noded.primary import membership_of
+    from ringstack.noded.primary import membership_of
 
     membership = membership_of(installation)
     members = tuple(member for member in membership.members if member.name == name)
@@ -486,7 +486,7 @@ def forward_removal(installation: Installation, request: wire.RemoveRequest) -> 
 def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: bool) -> None:
     """Remove node NAME from the cluster permanently."""
     from cli.cluster import rebalance
-    from noded import primary
+    from ringstack.noded import primary
 
     installation = Installation(data)
     if not installation.exists:

@@ -19,13 +19,13 @@ from core.real import RealEnv, write_durably
 from core.rpc.link import Link, split_host
 from core.rpc.membership import Member, check_member
 from core.rpc.mtls import Trust
-from noded import controllers, wire
-from noded.gossip import accept_membership, call_node
 from ring.device import Device
 from ring.epoch import Epoch
 from ring.file import decode_epoch
 from ring.new_devices import next_address
 from ring.store import RingStore
+from ringstack.noded import controllers, wire
+from ringstack.noded.gossip import accept_membership, call_node
 
 RESPONSE_TIMEOUT_S = 10.0
 # Marker file in the data directory, kept until the ring and membership list have the new address.
@@ -58,7 +58,7 @@ def set_cluster_address(installation: Installation, listen: str, *, plain_links:
 
 
 def _has_other_members(installation: Installation, config: Config) -> bool:
-    from noded.primary import membership_of
+    from ringstack.noded.primary import membership_of
 
     return config.cluster_listen is not None and len(membership_of(installation).members) > 1
 
@@ -86,8 +86,8 @@ def check_cluster_change(installation: Installation, config: Config) -> None:
 
 
 def _check_not_controller(installation: Installation, old: Config, config: Config) -> None:
-    from noded.database_cluster.layout import controllers_of
-    from noded.database_cluster.record import read_record
+    from ringstack.noded.database_cluster.layout import controllers_of
+    from ringstack.noded.database_cluster.record import read_record
 
     record, membership = read_record(installation), Trust(installation.identity).membership()
     is_controller = record is not None and old.node in controllers_of(record.cluster, membership)
@@ -108,7 +108,7 @@ def apply_new_address(installation: Installation) -> None:
     marker = installation.data / READDRESS_MARKER
     if not marker.exists():
         return
-    from noded import primary
+    from ringstack.noded import primary
 
     config, store = installation.config(), RingStore(installation.ring)
     with store.locked():

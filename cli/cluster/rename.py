@@ -18,9 +18,9 @@ from core.real import write_durably
 from core.rpc.membership import Member, check_member
 from core.rpc.mtls import MEMBERSHIP_FILE
 from core.sql.database import Connection, Database
-from noded import device_cluster_record, primary
 from ring.device import Device
 from ring.store import RingStore
+from ringstack.noded import device_cluster_record, primary
 
 
 def check_rename(installation: Installation, new_config: Config) -> None:

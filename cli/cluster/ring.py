@@ -25,13 +25,13 @@ from cli.options import data_option, json_option
 from core.errors import Conflict, Refused, Unavailable
 from core.installation import Installation
 from core.real import make_directory
-from noded.cluster_state import checkout
 from ring.draft import Draft
 from ring.epoch import account_range_id, locate_key
 from ring.policy import Policy
 from ring.report import report_table
 from ring.settings import PART_POWER_DEFAULT, Settings
 from ring.store import RingStore
+from ringstack.noded.cluster_state import checkout
 
 CODEC_DEFAULT = "isa_l_rs_cauchy"
 

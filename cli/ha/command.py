@@ -44,7 +44,7 @@ def install_packages(*, proxy_only: bool) -> None:
 
     The system services of newly installed packages are masked, because the cloud runs its own.
     """
-    from noded.database_cluster import packages
+    from ringstack.noded.database_cluster import packages
 
     packages.install(click.echo, is_controller=not proxy_only)
     click.echo("All packages are installed.")

@@ -20,12 +20,12 @@ from cli.ha.sqlite_move import move_to_postgresql, retire_sqlite
 from core.backup_status import backup_directory
 from core.errors import Refused, Unavailable
 from core.installation import Installation
-from noded.backup.create import create_local_archive
-from noded.cluster_state.activation import activate
-from noded.database_cluster import certificates, messages
-from noded.database_cluster.layout import CLIENT, MEMBER, Cluster, Record, Seat
-from noded.database_cluster.messages import NodeReport
-from noded.database_cluster.record import is_managed, read_record, write_record
+from ringstack.noded.backup.create import create_local_archive
+from ringstack.noded.cluster_state.activation import activate
+from ringstack.noded.database_cluster import certificates, messages
+from ringstack.noded.database_cluster.layout import CLIENT, MEMBER, Cluster, Record, Seat
+from ringstack.noded.database_cluster.messages import NodeReport
+from ringstack.noded.database_cluster.record import is_managed, read_record, write_record
 
 BOOTSTRAP_TIMEOUT_S = 120.0
 BOOTSTRAP_ATTEMPTS = 2

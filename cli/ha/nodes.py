@@ -17,14 +17,14 @@ from core.errors import Conflict, NotFound, RingstackError, Unavailable
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.membership import Member
-from noded import wire
-from noded.database_cluster import certificates, messages
-from noded.database_cluster.health import query_health
-from noded.database_cluster.layout import CLIENT, MEMBER, Cluster, Seat
-from noded.database_cluster.messages import NodeReport
-from noded.database_cluster.node_client import NodeClient
-from noded.database_cluster.record import authority_key_path
-from noded.database_cluster.verdict import Health
+from ringstack.noded import wire
+from ringstack.noded.database_cluster import certificates, messages
+from ringstack.noded.database_cluster.health import query_health
+from ringstack.noded.database_cluster.layout import CLIENT, MEMBER, Cluster, Seat
+from ringstack.noded.database_cluster.messages import NodeReport
+from ringstack.noded.database_cluster.node_client import NodeClient
+from ringstack.noded.database_cluster.record import authority_key_path
+from ringstack.noded.database_cluster.verdict import Health
 
 QUERY_TIMEOUT_S = 10.0
 STEP_TIMEOUT_S = 120.0

@@ -14,13 +14,13 @@ from cli.ha import requirements
 from cli.ha.nodes import INSPECTION_S, RESTART_S, Nodes, resumable, retry
 from core.errors import Refused, Unavailable
 from core.installation import Installation
-from noded.cluster_state.activation import set_controllers
-from noded.database_cluster import messages
-from noded.database_cluster.configuration import peer_url
-from noded.database_cluster.layout import Cluster, Seat
-from noded.database_cluster.local_member import LocalMember
-from noded.database_cluster.messages import NodeReport
-from noded.database_cluster.record import read_record
+from ringstack.noded.cluster_state.activation import set_controllers
+from ringstack.noded.database_cluster import messages
+from ringstack.noded.database_cluster.configuration import peer_url
+from ringstack.noded.database_cluster.layout import Cluster, Seat
+from ringstack.noded.database_cluster.local_member import LocalMember
+from ringstack.noded.database_cluster.messages import NodeReport
+from ringstack.noded.database_cluster.record import read_record
 
 CLONE_TIMEOUT_S = 600.0
 

@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 from core.errors import Refused
 from core.rpc.membership import Membership
-from noded.database_cluster.layout import CONTROLLER_COUNT, SHARED_FORMAT, Seat
-from noded.database_cluster.messages import NodeReport
-from noded.database_cluster.verdict import Health
+from ringstack.noded.database_cluster.layout import CONTROLLER_COUNT, SHARED_FORMAT, Seat
+from ringstack.noded.database_cluster.messages import NodeReport
+from ringstack.noded.database_cluster.verdict import Health
 
 CLOCK_SKEW_S_MAX = 2.0
 SPARE_BYTES = 2 << 30  # For the WAL, which a standby that is down retains, and for etcd.

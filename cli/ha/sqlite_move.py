@@ -23,7 +23,7 @@ from core.errors import Corrupt, Unavailable, describe
 from core.installation import Installation
 from core.node_ports import node_port
 from core.real import make_directory, sync_directory
-from noded.backup.snapshot import (
+from ringstack.noded.backup.snapshot import (
     SEQUENCES_TABLE,
     check_integrity,
     connect_postgresql,
@@ -31,12 +31,12 @@ from noded.backup.snapshot import (
     service_tables,
     table_names,
 )
-from noded.database_cluster import steps
-from noded.database_cluster.api_pause import PAUSED_DAEMONS, pause_apis
-from noded.database_cluster.inspection import supervised_daemons
-from noded.database_cluster.layout import DATABASE, ROLE, SUPERUSER, loopback_host
-from noded.database_cluster.local_member import LocalMember
-from noded.database_cluster.record import managed_url
+from ringstack.noded.database_cluster import steps
+from ringstack.noded.database_cluster.api_pause import PAUSED_DAEMONS, pause_apis
+from ringstack.noded.database_cluster.inspection import supervised_daemons
+from ringstack.noded.database_cluster.layout import DATABASE, ROLE, SUPERUSER, loopback_host
+from ringstack.noded.database_cluster.local_member import LocalMember
+from ringstack.noded.database_cluster.record import managed_url
 
 CONNECT_S = 60.0
 STOP_S = 90.0

@@ -16,13 +16,13 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.membership import Membership
 from core.rpc.mtls import Trust
-from noded import wire
-from noded.database_cluster.health import TIMEOUT_S, query_health
-from noded.database_cluster.messages import EXTERNAL, MANAGED, NodeReport
-from noded.database_cluster.node_client import NodeClient
-from noded.database_cluster.record import is_managed
-from noded.database_cluster.verdict import DEGRADED, HEALTHY, UNAVAILABLE
 from ring.store import RingStore
+from ringstack.noded import wire
+from ringstack.noded.database_cluster.health import TIMEOUT_S, query_health
+from ringstack.noded.database_cluster.messages import EXTERNAL, MANAGED, NodeReport
+from ringstack.noded.database_cluster.node_client import NodeClient
+from ringstack.noded.database_cluster.record import is_managed
+from ringstack.noded.database_cluster.verdict import DEGRADED, HEALTHY, UNAVAILABLE
 
 DISABLED = "disabled"
 EXIT_STATUS = {HEALTHY: 0, DEGRADED: 1, UNAVAILABLE: 2, DISABLED: 3}

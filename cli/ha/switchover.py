@@ -7,8 +7,8 @@ import click
 from cli.ha.nodes import RESTART_S, Nodes
 from core.errors import Refused
 from core.installation import Installation
-from noded.database_cluster.local_member import LocalMember
-from noded.database_cluster.record import is_managed
+from ringstack.noded.database_cluster.local_member import LocalMember
+from ringstack.noded.database_cluster.record import is_managed
 
 
 async def switch_over(installation: Installation, candidate: str) -> str:

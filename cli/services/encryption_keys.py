@@ -18,7 +18,6 @@ from cli.options import data_option, json_option
 from core.auth import keyring
 from core.errors import Conflict
 from core.installation import Installation
-from noded import key_rotation
 from proxy.encryption.envelope import DEFAULT_KEY_NAME
 from proxy.encryption.master_keys import (
     CLUSTER_KEY_VERSIONS_MAX,
@@ -26,6 +25,7 @@ from proxy.encryption.master_keys import (
     NamedKey,
     StoredKeys,
 )
+from ringstack.noded import key_rotation
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 

@@ -33,7 +33,7 @@ def rotate(data: Path, *, keep: int) -> None:
     Running services on all nodes load the change within seconds. Tokens encrypted with a
     retained key stay valid.
     """
-    from noded import key_rotation
+    from ringstack.noded import key_rotation
 
     installation = Installation(data)
     primary = key_rotation.rotate(installation, installation.keys.name, keep)

@@ -19,8 +19,8 @@ from cli.settings.public_url import normalize_url
 from cli.settings.schema import SETTINGS, Values
 from core.errors import Conflict, Refused
 from core.installation import Config, Installation
-from noded.cluster_state.settings import items
-from noded.cluster_state.settings.state import State, active_state, locked, write_state
+from ringstack.noded.cluster_state.settings import items
+from ringstack.noded.cluster_state.settings.state import State, active_state, locked, write_state
 
 SHARED_KEYS = tuple(key for key, setting in SETTINGS.items() if setting.is_shared)
 

@@ -8,16 +8,16 @@ from cli.supervisor.daemon import DaemonSpec
 from core.errors import Corrupt
 from core.installation import CONFIG, Config, Installation
 from core.rpc.mtls import MEMBERSHIP_FILE, Trust
-from noded.database_cluster.api_pause import is_paused
-from noded.database_cluster.layout import ETCD, HAPROXY, PATRONI, controllers_of
-from noded.database_cluster.record import is_managed, read_record, record_path
+from ringstack.noded.database_cluster.api_pause import is_paused
+from ringstack.noded.database_cluster.layout import ETCD, HAPROXY, PATRONI, controllers_of
+from ringstack.noded.database_cluster.record import is_managed, read_record, record_path
 
 STOP_TIMEOUT_S = 40.0  # Allows for a switchover, or for PostgreSQL's shutdown checkpoint.
 
 
 def database_specs(installation: Installation, config: Config) -> list[DaemonSpec]:
     """Return the specs of HAProxy, etcd and Patroni, as far as this node runs them."""
-    arguments = ("noded.database_cluster.main", "--data", str(installation.data))
+    arguments = ("ringstack.noded.database_cluster.main", "--data", str(installation.data))
     return [
         DaemonSpec(
             name,
@@ -33,7 +33,7 @@ def database_specs(installation: Installation, config: Config) -> list[DaemonSpe
 
 
 def _daemon_names(installation: Installation, config: Config) -> list[str]:
-    """Return the daemons in their stop order, which `noded.database_cluster.programs` explains."""
+    """Return the daemons in their stop order, which `ringstack.noded.database_cluster.programs` explains."""
     try:
         record = read_record(installation)
     except (Corrupt, OSError):  # Storage must start. Each daemon reports the error and waits.

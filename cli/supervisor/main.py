@@ -384,7 +384,7 @@ def control_plane_specs(installation: Installation) -> list[DaemonSpec]:
     specs, runs_apis = [], locate_identity_service(installation, config).here
     if config.cluster_listen is not None:
         from cli.supervisor.database_daemons import database_specs
-        from noded.database_cluster.api_pause import is_paused
+        from ringstack.noded.database_cluster.api_pause import is_paused
 
         specs += database_specs(installation, config)
         runs_apis &= not is_paused(installation)
@@ -400,7 +400,9 @@ def control_plane_specs(installation: Installation) -> list[DaemonSpec]:
                 stop_order=2,
             )
         )
-    specs.append(spec("noded", 1, ("noded.main", "--data", data), listens="metrics", late=True))
+    specs.append(
+        spec("noded", 1, ("ringstack.noded.main", "--data", data), listens="metrics", late=True)
+    )
     return _enabled(specs, config.without)
 
 

@@ -15,7 +15,7 @@ from cli.supervisor.daemon import Daemon
 from core.errors import Conflict, Refused, RingstackError, describe
 from core.installation import CONFIG, Config, Installation, public_addresses
 from core.settings.shared import DAEMONS_BY_FIELD
-from noded.cluster_state.settings.items import SETTING_PREFIX, setting_values
+from ringstack.noded.cluster_state.settings.items import SETTING_PREFIX, setting_values
 
 log = logging.getLogger("ringstack.supervisor")
 

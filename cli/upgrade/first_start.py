@@ -25,8 +25,8 @@ from core.real import write_durably
 from core.rpc.membership import decode_signed
 from core.rpc.mtls import AUTHORITY_KEY, MEMBERSHIP_FILE
 from core.shared_format import FormatState, check_release, with_active, with_promise
-from noded.device_cluster_record import device_paths
 from objectd.identity import device_format
+from ringstack.noded.device_cluster_record import device_paths
 
 UPGRADING = "upgrading"  # Exists from the first step of an upgrade until the last.
 DATABASE_TIMEOUT_S = 5.0
@@ -153,7 +153,7 @@ def _stored_revisions(installation: Installation, database: str) -> dict[str, st
     Storage must start without the database. The API process repeats the check later.
     """
     if url := database or installation.config().database:
-        from noded.database_cluster.record import is_managed
+        from ringstack.noded.database_cluster.record import is_managed
 
         # The HAProxy of a managed database starts later.
         return {} if is_managed(url) else asyncio.run(_postgresql_revisions(url))
@@ -188,7 +188,7 @@ async def _postgresql_revisions(url: str) -> dict[str, str]:
 
 
 def _migrate(installation: Installation, plan: Plan, database: str) -> None:
-    from noded.pre_upgrade_backup import back_up_before_upgrade
+    from ringstack.noded.pre_upgrade_backup import back_up_before_upgrade
 
     _say(f"Upgrading {installation.data} to release {plan.after.release.version}:")
     is_resumed = (installation.data / UPGRADING).exists()

@@ -16,8 +16,8 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.mtls import Trust
 from core.shared_format import FormatState, Release, describe_blockers
-from noded.format_agreement import query_formats
 from ring.store import RingStore
+from ringstack.noded.format_agreement import query_formats
 
 
 class NodeReport(msgspec.Struct, frozen=True):

@@ -2,7 +2,7 @@
 
 The token is a one-way function of a key that all nodes share, so every node verifies it locally.
 That key is the cluster key until the first rotation, and then the key in `DATA/keys/metrics`, which
-`noded.shared_keys` distributes.
+`ringstack.noded.shared_keys` distributes.
 """
 
 from __future__ import annotations

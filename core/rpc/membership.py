@@ -37,7 +37,7 @@ class Membership(msgspec.Struct, frozen=True):
     Attributes:
         keeper: The name of the primary node.
         controllers: The nodes that hold the CA key and can become the primary node. High
-            availability is enabled if there are any (see `noded.cluster_state`).
+            availability is enabled if there are any (see `ringstack.noded.cluster_state`).
     """
 
     version: int

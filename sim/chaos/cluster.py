@@ -27,11 +27,11 @@ from core.errors import Refused, Unavailable
 from core.real import RealEnv
 from core.rpc.membership import Member
 from core.rpc.mtls import Trust
-from noded import certificate_authority, join_token, primary, wire
 from ring.draft import Draft
 from ring.policy import Policy
 from ring.settings import Settings
 from ring.store import RingStore
+from ringstack.noded import certificate_authority, join_token, primary, wire
 from sim.chaos.network import Network
 from sim.chaos.node import API_PORT, OBJECT_PORT, LiveNode, Program
 from store.cluster import Cluster

@@ -11,8 +11,8 @@ from apid.operate.activity_text import phrase_of
 from core.backup_status import STORE, BackupStatus, Copy, write_status
 from core.observability.audit import AUDIT
 from core.settings.log import LogSettings
-from noded.backup.recovery_key import ensure_key
 from ringstack.dashboard.pages.telemetry import project_usage
+from ringstack.noded.backup.recovery_key import ensure_key
 from tests.dashboard.console_client import LoadedPage
 from tests.support.console_harness import ConsoleHarness, ConsoleUser
 

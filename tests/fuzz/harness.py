@@ -9,14 +9,14 @@ from typing import Protocol, cast
 
 # The prefixes of the modules that guide each target's fuzzer with their coverage.
 TARGETS = {
-    "backup_archive": ("noded.backup.archive", "blockd.backup.manifest", "tarfile"),
+    "backup_archive": ("ringstack.noded.backup.archive", "blockd.backup.manifest", "tarfile"),
     "chunked_body": ("proxy.s3.chunked",),
     # The search for a flipped bit would be too slow with instrumentation.
     "device_log": ("objectd.log.segment_", "objectd.log.writer", "objectd.device", "objectd.index"),
     "http_server": ("core.http", "core.api.server", "aiohttp.web_protocol"),
     "image_header": ("imaged.formats",),
     "nbd": ("blockd.nbd",),
-    "rpc_frame": ("core.rpc", "objectd", "noded.wire"),
+    "rpc_frame": ("core.rpc", "objectd", "ringstack.noded.wire"),
     "volume_log": (
         "volume",
         "ringstack.services.queues.storage.codec",

@@ -6,9 +6,9 @@ import asyncio
 
 from core.real import RealEnv
 from core.rpc.mtls import Trust
-from noded.database_cluster import packages
-from noded.database_cluster.health import query_health
-from noded.database_cluster.verdict import HEALTHY, Health
+from ringstack.noded.database_cluster import packages
+from ringstack.noded.database_cluster.health import query_health
+from ringstack.noded.database_cluster.verdict import HEALTHY, Health
 from tests.support import tool_install
 from tests.support.ha_lab import HaLab, Machine, until
 

@@ -20,7 +20,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from keystoneauth1 import exceptions, session
 from keystoneauth1.identity import v3
 
-from noded.database_cluster import packages
+from ringstack.noded.database_cluster import packages
 from sim.chaos.network import SUBNET, ip
 from tests.support import tool_install
 from tests.support.ha_lab import HaLab, Machine, until

@@ -28,11 +28,11 @@ from core.installation import Installation
 from core.node_ports import node_port
 from core.real import RealEnv
 from core.rpc.mtls import Trust
-from noded.database_cluster import packages, record
-from noded.database_cluster.health import query_health
-from noded.database_cluster.layout import CLIENT, DATABASE, MEMBER, ROLE, SUPERUSER
-from noded.database_cluster.seat_files import FALLBACK, seat_directory
-from noded.database_cluster.verdict import HEALTHY, Health
+from ringstack.noded.database_cluster import packages, record
+from ringstack.noded.database_cluster.health import query_health
+from ringstack.noded.database_cluster.layout import CLIENT, DATABASE, MEMBER, ROLE, SUPERUSER
+from ringstack.noded.database_cluster.seat_files import FALLBACK, seat_directory
+from ringstack.noded.database_cluster.verdict import HEALTHY, Health
 from tests.support import tool_install
 from tests.support.ha_lab import Api, HaLab, Machine, until
 from tests.support.packages import s3_client

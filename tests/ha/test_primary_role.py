@@ -19,12 +19,12 @@ from cli.api_client import OpenStack
 from core.installation import Installation
 from core.rpc.membership import Membership
 from core.rpc.mtls import Trust
-from noded.backup import recovery_key
-from noded.cluster_state.activation import activate, set_controllers
-from noded.controllers import has_authority_key
-from noded.shared_keys import SharedKeys
 from ring.history import file_name
 from ring.store import RingStore
+from ringstack.noded.backup import recovery_key
+from ringstack.noded.cluster_state.activation import activate, set_controllers
+from ringstack.noded.controllers import has_authority_key
+from ringstack.noded.shared_keys import SharedKeys
 from tests.support import load_clock
 from tests.support.postgres import PostgresServer
 from tests.support.running_cloud import RunningCloud

@@ -12,10 +12,10 @@ import requests
 
 from core.errors import Unavailable
 from core.rpc.mtls import Trust
-from noded.database_cluster import packages
-from noded.database_cluster.record import read_record
-from noded.database_cluster.seat_files import seat_directory
 from ring.store import RingStore
+from ringstack.noded.database_cluster import packages
+from ringstack.noded.database_cluster.record import read_record
+from ringstack.noded.database_cluster.seat_files import seat_directory
 from tests.support import tool_install
 from tests.support.ha_lab import Api, HaLab, Machine, until
 

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from cli.baremetal import emulators
 from cli.guest import engine_image
-from noded.database_cluster import packages as database_packages
+from ringstack.noded.database_cluster import packages as database_packages
 from sim.chaos.network import Network, ip
 from tests.lifecycle.node import CACHE, Node
 from tests.support import debian_image, ha_cleanup, tool_install

@@ -15,8 +15,8 @@ from urllib.parse import unquote
 from cli import packaged
 from cli.guest import image as guest_image
 from core.installation import Installation
-from noded.database_cluster.record import read_record
-from noded.database_cluster.seat_files import seat_directory
+from ringstack.noded.database_cluster.record import read_record
+from ringstack.noded.database_cluster.seat_files import seat_directory
 from tests.lifecycle.container import TIMEOUT_S, Container
 from tests.lifecycle.waiting import until
 from tests.support import tool_install

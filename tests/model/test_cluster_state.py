@@ -1,6 +1,6 @@
 """Exhaustive search of the lease and of epoch commits, across crashes and database failovers.
 
-The model follows `noded.cluster_state`, and calls the same pure rules. A takeover is allowed at any
+The model follows `ringstack.noded.cluster_state`, and calls the same pure rules. A takeover is allowed at any
 time, so no result depends on a clock. Any node can pause forever between two steps, or crash.
 """
 
@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from core.errors import Conflict
-from noded.cluster_state.lease import Fence, Lease
+from ringstack.noded.cluster_state.lease import Fence, Lease
 
 NODES = ("a", "b")
 COMMITS_MAX = 3

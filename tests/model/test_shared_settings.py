@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from noded.cluster_state.settings.merge import Action, Entry, decide
+from ringstack.noded.cluster_state.settings.merge import Action, Entry, decide
 
 VALUES = (None, b"a", b"b")
 EDITS_MAX = 3

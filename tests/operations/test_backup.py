@@ -26,8 +26,8 @@ from core.backup_status import read_status
 from core.installation import Installation
 from core.sql.database import Database
 from core.sql.migration import config_of
-from noded.backup.contents import state_digest
-from noded.backup.snapshot import snapshot_postgresql
+from ringstack.noded.backup.contents import state_digest
+from ringstack.noded.backup.snapshot import snapshot_postgresql
 from tests.old_data import contents
 from tests.support import tool_install
 from tests.support.postgres import PostgresServer

@@ -24,12 +24,12 @@ from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, Link
 from core.rpc.membership import Membership, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, MEMBERSHIP_FILE, Trust
-from noded import certificate_authority, join_client, primary, wire
-from noded.gossip import Gossip, call_node
-from noded.join_token import decode_token
-from noded.shared_keys import SharedKeys
 from ring.epoch import Epoch
 from ring.store import THROTTLE_NAME, RingStore
+from ringstack.noded import certificate_authority, join_client, primary, wire
+from ringstack.noded.gossip import Gossip, call_node
+from ringstack.noded.join_token import decode_token
+from ringstack.noded.shared_keys import SharedKeys
 from tests.security.node_pair import CLUSTER_KEY, Pair, free_port, running_noded
 from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, create_primary
 

@@ -33,7 +33,7 @@ from cli.cloud.env import variables
 from cli.guest import image as guest_image
 from core.rpc.mtls import Trust
 from core.runtime.netns import host_namespace, list_namespaces
-from noded.shared_keys import SharedKeys
+from ringstack.noded.shared_keys import SharedKeys
 from sim.chaos.cluster import LiveCluster
 from sim.chaos.network import Network, ip, kill, pids_in, remove_namespace, set_namespace
 from sim.chaos.node import API_PORT, OBJECT_PORT, LiveNode

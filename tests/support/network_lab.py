@@ -39,7 +39,7 @@ from core.settings.network import NetworkSettings
 from networkd.agent import prerequisites, tap
 from networkd.agent.netns import call_in_namespace, command_in_namespace
 from networkd.contract import HostReport, HostState
-from noded import primary
+from ringstack.noded import primary
 from tests.support import load_clock, tool_install
 
 ROOT = Path(__file__).parents[2]

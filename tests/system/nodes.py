@@ -8,7 +8,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from noded.cluster_state.settings.state import read_state
+from ringstack.noded.cluster_state.settings.state import read_state
 from tests.support import load_clock
 from tests.support.ha_lab import Machine
 from tests.support.running_cloud import BIN, RunningCloud

@@ -12,7 +12,7 @@ import pytest
 import requests
 
 from core.errors import Unavailable
-from noded.cluster_state.activation import activate
+from ringstack.noded.cluster_state.activation import activate
 from tests.support.ha_lab import Api, HaLab, Machine, until
 from tests.support.postgres import PostgresServer
 from tests.system.nodes import follows_the_database

@@ -22,7 +22,7 @@ import pyrage
 
 from blockd.backup import manifest as volume_backup
 from core.errors import Corrupt, Refused
-from noded.backup import archive
+from ringstack.noded.backup import archive
 
 MANIFEST, TAR, GZIP, AGE, VOLUME_MANIFEST = range(5)
 KEY = "AGE-SECRET-KEY-1VQ3YGVZ33SV9AXYNE39KJ9CHV8AFWFCZFH0CRZ7QTLPXQEW2XAMQD22X66"  # Public.

@@ -14,12 +14,12 @@ from core.errors import Corrupt
 from core.rpc import frame as framing
 from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
-from noded import wire as node_wire
 from objectd import wire
 from objectd.device import Device
 from objectd.index.memory import MemoryIndex
 from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer
+from ringstack.noded import wire as node_wire
 from sim.disk import DiskState, SimDisk
 from sim.storage import registers_of
 from tests.fuzz.harness import split

@@ -22,10 +22,10 @@ from cli.ha.status import format_status, with_survey
 from core.clock_skew import skews_s
 from core.installation import Config, Installation
 from core.node_health import NO_QUORUM, health_problem, record_clock_skew
-from noded.database_cluster.verdict import PRIMARY, ControllerHealth, assess
-from noded.node_report import NodeReport
 from objectd.wire import DeviceStatus
 from ring.build import build
+from ringstack.noded.database_cluster.verdict import PRIMARY, ControllerHealth, assess
+from ringstack.noded.node_report import NodeReport
 from tests.model import rings
 
 GIB, DAY_S = 1 << 30, 86_400

@@ -44,12 +44,12 @@ from core.errors import Conflict
 from core.installation import Installation
 from core.real import RealEnv
 from core.sql.database import Database
-from noded.backup import archive, recovery_key
-from noded.backup.create import create_local_archive
-from noded.backup.job import back_up
-from noded.backup.retention import archive_name, expired_names
-from noded.backup.schedule import HOUR_US, is_due, run_job
 from objectd.identity import DeviceIdentity, write_identity
+from ringstack.noded.backup import archive, recovery_key
+from ringstack.noded.backup.create import create_local_archive
+from ringstack.noded.backup.job import back_up
+from ringstack.noded.backup.retention import archive_name, expired_names
+from ringstack.noded.backup.schedule import HOUR_US, is_due, run_job
 from tests.unit.noded.cluster import add_node, create_primary
 from volume.contract import BLOCK_BYTES, IMAGES
 from volume.memory import MemoryVolumes
@@ -429,7 +429,7 @@ def test_database_only_switches_to_a_new_postgresql_url(
     installation.write_config(msgspec.structs.replace(installation.config(), database=old_url))
     installation.settings_file.write_text(f'database = "{old_url}"')
     copy = mock.AsyncMock(side_effect=lambda _, path: shutil.copy(installation.database_file, path))
-    monkeypatch.setattr("noded.backup.create.snapshot_postgresql", copy)
+    monkeypatch.setattr("ringstack.noded.backup.create.snapshot_postgresql", copy)
     monkeypatch.setattr(restore, "has_tables", mock.AsyncMock(side_effect=old_url.__eq__))
     monkeypatch.setattr(restore, "import_snapshot", imported := mock.AsyncMock())
     cloud.back_up()

@@ -26,11 +26,11 @@ from cli.settings.desired import DesiredSettings
 from core.errors import Conflict, Refused
 from core.installation import Installation
 from core.rpc.membership import Member, Membership
-from noded.database_cluster import steps
-from noded.database_cluster.layout import Cluster, Record, Seat
-from noded.database_cluster.messages import NodeReport
-from noded.database_cluster.record import managed_url, write_record
 from ring.store import RingStore
+from ringstack.noded.database_cluster import steps
+from ringstack.noded.database_cluster.layout import Cluster, Record, Seat
+from ringstack.noded.database_cluster.messages import NodeReport
+from ringstack.noded.database_cluster.record import managed_url, write_record
 from tests.support.local_cluster import ring_of
 from tests.unit.noded.cluster import add_node, create_primary
 

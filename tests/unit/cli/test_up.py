@@ -23,11 +23,11 @@ from core.auth import keyring
 from core.errors import Conflict, Refused, Unavailable
 from core.installation import IDENTITY, Installation
 from core.real import RealEnv
-from noded import device_cluster_record
-from noded.primary import membership_of
 from ring.file import encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore, local_devices
+from ringstack.noded import device_cluster_record
+from ringstack.noded.primary import membership_of
 from tests.support.small_disk import fill, small_disk
 from tests.unit.cli.installations import apply_options, check_running, install_cloud
 

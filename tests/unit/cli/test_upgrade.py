@@ -28,7 +28,7 @@ from core.format_record import FORMATS, installed_release, read_formats, write_f
 from core.installation import CONFIG, Installation
 from core.shared_format import FormatState, Release
 from core.sql.migration import config_of
-from noded import primary
+from ringstack.noded import primary
 from ringstack.services.telemetry import migrations as telemetry_migrations
 from tests.support.databases import open_database
 from tests.support.local_cluster import ring_of
@@ -234,7 +234,9 @@ def test_backup_uses_the_database_url_of_this_start(
     config = json.loads((old.data / CONFIG).read_text()) | {"database": old_url}
     (old.data / CONFIG).write_text(json.dumps(config))
     monkeypatch.setattr(first_start, "_postgresql_revisions", mock.AsyncMock(return_value={}))
-    monkeypatch.setattr("noded.backup.create.snapshot_postgresql", snapshot := mock.AsyncMock())
+    monkeypatch.setattr(
+        "ringstack.noded.backup.create.snapshot_postgresql", snapshot := mock.AsyncMock()
+    )
     upgrade_node(old, new_url)
     assert snapshot.call_args.args[0] == new_url
 

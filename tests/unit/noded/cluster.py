@@ -12,7 +12,7 @@ from cli.cluster.node import store_join_response
 from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
 from core.installation import Config, Installation
 from core.rpc.membership import Member
-from noded import certificate_authority, join_token, primary, wire
+from ringstack.noded import certificate_authority, join_token, primary, wire
 
 NOW_US = 1_000_000_000
 

@@ -20,19 +20,19 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.membership import Membership
 from core.rpc.mtls import AUTHORITY_KEY, MEMBERSHIP_FILE, Trust
-from noded import controllers, key_rotation, primary, wire
-from noded.backup import recovery_key
-from noded.cluster_state import cache, checkout, sealed_keys, state_rows
-from noded.cluster_state.activation import activate, set_controllers
-from noded.cluster_state.election import take_over
-from noded.cluster_state.lease import Fence, Lease
-from noded.cluster_state.transactions import open_session
-from noded.conductor import RingFiles
-from noded.gossip import Gossip
-from noded.server import NodeServer
-from noded.shared_keys import SharedKeys
 from ring.goal import Goal
 from ring.store import RingStore
+from ringstack.noded import controllers, key_rotation, primary, wire
+from ringstack.noded.backup import recovery_key
+from ringstack.noded.cluster_state import cache, checkout, sealed_keys, state_rows
+from ringstack.noded.cluster_state.activation import activate, set_controllers
+from ringstack.noded.cluster_state.election import take_over
+from ringstack.noded.cluster_state.lease import Fence, Lease
+from ringstack.noded.cluster_state.transactions import open_session
+from ringstack.noded.conductor import RingFiles
+from ringstack.noded.gossip import Gossip
+from ringstack.noded.server import NodeServer
+from ringstack.noded.shared_keys import SharedKeys
 from tests.system.nodes import free_ports
 from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, create_primary
 

@@ -22,8 +22,8 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.membership import Member
 from core.rpc.mtls import Trust
-from noded import wire
-from noded.database_cluster import (
+from ringstack.noded import wire
+from ringstack.noded.database_cluster import (
     certificates,
     configuration,
     packages,
@@ -32,11 +32,18 @@ from noded.database_cluster import (
     seat_files,
     steps,
 )
-from noded.database_cluster.api_pause import pause_apis
-from noded.database_cluster.layout import CLIENT, MEMBER, Cluster, Record, Seat, common_name
-from noded.database_cluster.messages import Configure, CreateKeys, StepRequest, Vacate
-from noded.database_cluster.server import DatabaseServer
-from noded.database_cluster.verdict import PRIMARY, STANDBY, ControllerHealth, assess
+from ringstack.noded.database_cluster.api_pause import pause_apis
+from ringstack.noded.database_cluster.layout import (
+    CLIENT,
+    MEMBER,
+    Cluster,
+    Record,
+    Seat,
+    common_name,
+)
+from ringstack.noded.database_cluster.messages import Configure, CreateKeys, StepRequest, Vacate
+from ringstack.noded.database_cluster.server import DatabaseServer
+from ringstack.noded.database_cluster.verdict import PRIMARY, STANDBY, ControllerHealth, assess
 from tests.unit.noded.cluster import add_node, create_primary
 
 SEAT = Seat("0123456789abcdef", is_founder=True)

@@ -9,11 +9,11 @@ import pytest
 from apid.operate.ha_checks import database_findings, lease_finding
 from cli.backup.managed_database import check_nodes, keeps_data
 from core.errors import Conflict
-from noded.cluster_state.lease import EXPIRY_US, Lease
-from noded.database_cluster.layout import Seat
-from noded.database_cluster.messages import NodeReport
-from noded.database_cluster.metrics import health_samples
-from noded.database_cluster.verdict import PRIMARY, STANDBY, ControllerHealth, assess
+from ringstack.noded.cluster_state.lease import EXPIRY_US, Lease
+from ringstack.noded.database_cluster.layout import Seat
+from ringstack.noded.database_cluster.messages import NodeReport
+from ringstack.noded.database_cluster.metrics import health_samples
+from ringstack.noded.database_cluster.verdict import PRIMARY, STANDBY, ControllerHealth, assess
 
 GIB = 1 << 30
 NAMES = ("a", "b", "c")

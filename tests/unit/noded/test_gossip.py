@@ -11,11 +11,16 @@ from bench.cluster_model import gossip_rounds
 from core.real import RealEnv
 from core.rpc.link import Link
 from core.rpc.mtls import Trust
-from noded import gossip, wire
-from noded.gossip import Gossip
-from noded.peer_rotation import FANOUT, PRIMARY_CYCLE_ROUNDS, PeerRotation, peers_per_round
 from ring.build import build_all
 from ring.store import RingStore
+from ringstack.noded import gossip, wire
+from ringstack.noded.gossip import Gossip
+from ringstack.noded.peer_rotation import (
+    FANOUT,
+    PRIMARY_CYCLE_ROUNDS,
+    PeerRotation,
+    peers_per_round,
+)
 from store.sweep.agent import sweeping_node
 from tests.unit.noded.cluster import add_node, create_primary
 

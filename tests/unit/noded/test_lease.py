@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from core.errors import Conflict
-from noded.cluster_state.lease import EXPIRY_US, ExpiryWatch, Fence, Lease
+from ringstack.noded.cluster_state.lease import EXPIRY_US, ExpiryWatch, Fence, Lease
 
 LEASE = Lease("alpha", 4, 100_000_000)
 

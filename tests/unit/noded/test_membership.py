@@ -16,16 +16,16 @@ from core.real import RealEnv
 from core.rpc.membership import Member, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY_KEY, KEY, MEMBERSHIP_FILE, Trust
 from core.rpc.node_key import node_key
-from noded import certificate_authority, device_cluster_record, primary, wire
-from noded.conductor import RingFiles
-from noded.gossip import accept_membership
-from noded.main import release_removed_devices
-from noded.primary import TOKEN_S
-from noded.role import Role
 from objectd.identity import DeviceIdentity
 from ring.file import decode_epoch, encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore
+from ringstack.noded import certificate_authority, device_cluster_record, primary, wire
+from ringstack.noded.conductor import RingFiles
+from ringstack.noded.gossip import accept_membership
+from ringstack.noded.main import release_removed_devices
+from ringstack.noded.primary import TOKEN_S
+from ringstack.noded.role import Role
 from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, create_primary
 
 

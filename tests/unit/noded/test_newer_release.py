@@ -17,13 +17,13 @@ from core.errors import Corrupt
 from core.installation import Config, Secrets
 from core.rpc.membership import Member, Membership, Signed, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY_KEY, MEMBERSHIP_FILE
-from noded import certificate_authority, primary, wire
 from ring.build import build
 from ring.draft import decode_draft, encode_draft
 from ring.epoch import Epoch
 from ring.file import decode_epoch, encode_epoch
 from ring.goal import Goal, Throttle, decode_goal, decode_throttle, encode_goal, encode_throttle
 from ring.store import RingStore
+from ringstack.noded import certificate_authority, primary, wire
 from tests.model import rings
 from tests.tidy.source import modules
 from tests.unit.noded.cluster import create_primary

@@ -17,12 +17,12 @@ from core.errors import Unavailable
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.mtls import Trust
-from noded import certificate_authority, gossip, key_rotation, primary, wire
-from noded.backup import recovery_key
-from noded.cluster_state import cache, sealed_keys, staging, tables
-from noded.cluster_state.transactions import open_session
-from noded.role import Role
 from ring.store import RingStore
+from ringstack.noded import certificate_authority, gossip, key_rotation, primary, wire
+from ringstack.noded.backup import recovery_key
+from ringstack.noded.cluster_state import cache, sealed_keys, staging, tables
+from ringstack.noded.cluster_state.transactions import open_session
+from ringstack.noded.role import Role
 from tests.unit.noded.cluster import NOW_US, add_node, create_primary
 
 

@@ -16,9 +16,9 @@ from core.observability import metric_catalog as catalog
 from core.observability.metrics import Metrics
 from core.real import RealEnv
 from core.runtime.daemon_state import DaemonState
-from noded.metrics_endpoint import MetricsEndpoint
-from noded.scraping import NodeScraper, history_samples
-from noded.shared_keys import SharedKeys
+from ringstack.noded.metrics_endpoint import MetricsEndpoint
+from ringstack.noded.scraping import NodeScraper, history_samples
+from ringstack.noded.shared_keys import SharedKeys
 
 DEAD, API, STORAGE = 1, 2, 3  # Ports.
 NODE = 'rack "one" \\'

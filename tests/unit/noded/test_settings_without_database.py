@@ -25,11 +25,11 @@ from core.real import RealEnv
 from core.rpc.frame import Frame
 from core.rpc.mtls import Trust
 from core.settings.shared import NODE_SETTINGS
-from noded import primary, wire
-from noded.cluster_state.settings import joining
-from noded.cluster_state.settings.primary_rows import PrimaryRows
-from noded.cluster_state.settings.synchronizer import Synchronizer
-from noded.server import NodeServer
+from ringstack.noded import primary, wire
+from ringstack.noded.cluster_state.settings import joining
+from ringstack.noded.cluster_state.settings.primary_rows import PrimaryRows
+from ringstack.noded.cluster_state.settings.synchronizer import Synchronizer
+from ringstack.noded.server import NodeServer
 from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, create_primary
 
 POLICY = "policy/network.yaml"

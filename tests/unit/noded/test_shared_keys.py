@@ -13,7 +13,7 @@ from core.auth import keyring
 from core.errors import Corrupt
 from core.installation import Installation
 from core.real import RealEnv
-from noded.shared_keys import Secrets, SharedKeys, keyring_after_exchange, newest_keyring
+from ringstack.noded.shared_keys import Secrets, SharedKeys, keyring_after_exchange, newest_keyring
 
 ENV = RealEnv()
 NODES = 3  # Node 0 is the primary node.

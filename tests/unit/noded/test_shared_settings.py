@@ -26,14 +26,14 @@ from core.installation import Config, Installation, Secrets
 from core.shared_format import FormatState
 from core.sql.database import Connection, Database
 from core.sql.schema_upgrade import migrate
-from noded.cluster_state import documents
-from noded.cluster_state.migrations import SCHEMA
-from noded.cluster_state.settings import state
-from noded.cluster_state.settings.items import CERTIFICATE
-from noded.cluster_state.settings.rows import Rows
-from noded.cluster_state.settings.sync import DatabaseRows, seed
-from noded.cluster_state.settings.synchronizer import Synchronizer
-from noded.cluster_state.settings.validation import check_file
+from ringstack.noded.cluster_state import documents
+from ringstack.noded.cluster_state.migrations import SCHEMA
+from ringstack.noded.cluster_state.settings import state
+from ringstack.noded.cluster_state.settings.items import CERTIFICATE
+from ringstack.noded.cluster_state.settings.rows import Rows
+from ringstack.noded.cluster_state.settings.sync import DatabaseRows, seed
+from ringstack.noded.cluster_state.settings.synchronizer import Synchronizer
+from ringstack.noded.cluster_state.settings.validation import check_file
 
 POLICY, DENY, ALLOW = "policy/network.yaml", 'create_network: "!"\n', 'create_network: "@"\n'
 SECRETS = Secrets(b"k" * 32, b"t" * 32, "A", "S", "admin:admin", "first-password", "AUTH_a")

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from core.errors import Refused
-from noded import join_token
+from ringstack.noded import join_token
 
 
 @given(st.binary(min_size=32, max_size=32), st.binary(min_size=24, max_size=24))
