@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from apid.operate.processes import pss_bytes
+from ringstack.apid.operate.processes import pss_bytes
 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 

@@ -13,9 +13,9 @@ import sqlalchemy as sa
 from alembic import command
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from apid.services import SCHEMA_OWNERS, ServiceEntry
 from core.errors import Refused, Unavailable, describe
 from core.sql.migration import config_of
+from ringstack.apid.services import SCHEMA_OWNERS, ServiceEntry
 from ringstack.noded.backup.snapshot import (
     SEQUENCES_TABLE,
     connect_postgresql,

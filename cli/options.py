@@ -10,11 +10,11 @@ from typing import Any, TypeVar
 
 import click
 
-from apid.services import COMPUTE, OPTIONAL
 from cli import packaged
 from cli.locate_data_dir import canonical_data_dir, default_data, expand_path
 from cli.ownership import check_ownership, restore_owner_after
 from core.installation import Installation
+from ringstack.apid.services import COMPUTE, OPTIONAL
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 

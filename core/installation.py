@@ -65,7 +65,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             that uses only Unix sockets.
         plain_links: Disables TLS on the data path between nodes.
         objectd_count: The maximum number of storage processes. None means one per device.
-        without: The disabled services (see `apid.services`). `compute` is not a service: it means
+        without: The disabled services (see `ringstack.apid.services`). `compute` is not a service: it means
             that this machine runs no guests and no guest networks.
         former: Previous client addresses (HOST:PORT), which the catalog may still list.
         public_url: The APIs' address (SCHEME://HOST[:PORT]) if it is not this machine's own.

@@ -8,12 +8,12 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from apid.operate.nodes import node_statuses
 from cli.fsck.offline import identity_in
 from core.errors import Conflict, NotFound
 from core.installation import IDENTITY, Installation
 from core.real import RealEnv
 from ring.store import local_devices
+from ringstack.apid.operate.nodes import node_statuses
 from ringstack.noded.primary import membership_of
 
 

@@ -14,7 +14,6 @@ import msgspec
 from click.core import ParameterSource
 from rich.console import Console
 
-from apid.services import disabled_services, runs_guests
 from cli import packaged
 from cli.api_client import Body, OpenStack
 from cli.baremetal import emulators, lab_resources
@@ -30,6 +29,7 @@ from core.errors import Refused, Unavailable
 from core.installation import Installation
 from core.runtime.netns import host_namespace
 from networkd.plan import names
+from ringstack.apid.services import disabled_services, runs_guests
 
 T = TypeVar("T")
 MACHINES_MAX = 16

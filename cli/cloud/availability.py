@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 
-from apid.operate.effects import api_effects, node_effects
-from apid.operate.health_checks import Finding
-from apid.operate.node_comparison import compare_nodes
-from apid.operate.survey import NAME, query_storage, survey_cloud, view_nodes
 from core.errors import RingstackError
 from core.installation import Installation
 from core.node_health import record_clock_skew
 from core.real import RealEnv
+from ringstack.apid.operate.effects import api_effects, node_effects
+from ringstack.apid.operate.health_checks import Finding
+from ringstack.apid.operate.node_comparison import compare_nodes
+from ringstack.apid.operate.survey import NAME, query_storage, survey_cloud, view_nodes
 
 START_TIMEOUT_S = 1.5  # Other nodes may be down, and a start must not wait long for them.
 

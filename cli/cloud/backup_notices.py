@@ -6,11 +6,11 @@ import asyncio
 import threading
 from collections.abc import Iterator
 
-from apid.operate.backup_checks import CommandLine, key_advice
-from apid.operate.health_checks import Finding
 from core.backup_status import UNCHECKED_RESTORE, backup_directory
 from core.errors import RingstackError, describe
 from core.installation import RESTORING, Installation
+from ringstack.apid.operate.backup_checks import CommandLine, key_advice
+from ringstack.apid.operate.health_checks import Finding
 from ringstack.noded.backup.contents import is_primary
 from ringstack.noded.backup.recovery_key import was_shown
 
@@ -58,8 +58,8 @@ def startup_notices(installation: Installation, command: CommandLine) -> Iterato
 
 def _data_differences(installation: Installation) -> list[str]:
     """Return the differences between rows and data. Hosts and guests are still starting."""
-    from apid.check.rules import VOLUMES
     from cli.cloud.check import check_twice
+    from ringstack.apid.check.rules import VOLUMES
 
     try:
         result, differences, _ = asyncio.run(check_twice(installation, quiet=True))

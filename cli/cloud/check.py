@@ -14,8 +14,6 @@ import click
 import msgspec
 from rich.console import Console
 
-from apid.check.compare import Difference, persistent_differences
-from apid.check.messages import PATH, REQUIRED_SERVICE, CheckResult, RepairRequest, RepairResult
 from cli.api_client import checked_body
 from cli.options import data_option, json_option
 from core.backup_status import UNCHECKED_RESTORE, backup_directory
@@ -23,6 +21,14 @@ from core.errors import Conflict
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
+from ringstack.apid.check.compare import Difference, persistent_differences
+from ringstack.apid.check.messages import (
+    PATH,
+    REQUIRED_SERVICE,
+    CheckResult,
+    RepairRequest,
+    RepairResult,
+)
 
 RECHECK_S = 6.0  # Longer than the hosts' report interval of four seconds.
 RESPONSE_TIMEOUT_S = 600.0

@@ -17,13 +17,13 @@ from pathlib import Path
 
 from rich.console import Console
 
-from apid.operate.processes import processes
-from apid.services import COMPUTE
 from cli.api_client import Body, OpenStack, poll_until
 from cli.guest import image as guest_image
 from cli.services.image import ImageClient
 from core.errors import RingstackError, Unavailable
 from core.installation import Installation
+from ringstack.apid.operate.processes import processes
+from ringstack.apid.services import COMPUTE
 
 FLAVORS = (  # Name, vCPUs, memory in MB and disk in GB.
     ("tiny", 1, 192, 1),

@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from apid.services import COMPUTE, enabled_services
 from cli.cloud import init_data_dir
 from cli.cloud.metrics_port import check_metrics_address
 from cli.cloud.optional_services import check_services_changeable
@@ -31,6 +30,7 @@ from core.rpc.mtls import Trust
 from core.settings.node import NodeSettings
 from core.settings.shared import PROTECTIONS
 from ring.store import RingStore
+from ringstack.apid.services import COMPUTE, enabled_services
 
 # Settings for the address at which clients reach the cloud.
 ADDRESS_SETTINGS = ("listen", "object_port", "api_port")

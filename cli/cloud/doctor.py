@@ -13,14 +13,6 @@ from typing import Any
 
 import click
 
-from apid.operate.backup_checks import check_backups
-from apid.operate.damage_checks import check_damage
-from apid.operate.event_checks import check_events
-from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding, check_cloud, is_serving
-from apid.operate.processes import AGENT_SUPERVISOR, processes
-from apid.operate.shared_settings_checks import check_shared_settings
-from apid.operate.survey import NAME as AVAILABILITY
-from apid.services import disabled_services, runs_guests
 from cli.cloud.availability import survey_findings
 from cli.cloud.backup_notices import check_backup_directory
 from cli.cloud.data_dir_record import check_not_unmounted
@@ -34,6 +26,19 @@ from core.errors import Conflict, RingstackError
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
+from ringstack.apid.operate.backup_checks import check_backups
+from ringstack.apid.operate.damage_checks import check_damage
+from ringstack.apid.operate.event_checks import check_events
+from ringstack.apid.operate.health_checks import (
+    RESPONSE_TIMEOUT_S,
+    Finding,
+    check_cloud,
+    is_serving,
+)
+from ringstack.apid.operate.processes import AGENT_SUPERVISOR, processes
+from ringstack.apid.operate.shared_settings_checks import check_shared_settings
+from ringstack.apid.operate.survey import NAME as AVAILABILITY
+from ringstack.apid.services import disabled_services, runs_guests
 
 OPEN_FILES_MIN = 4096
 FREE_BYTES_MIN = 1 << 30
@@ -95,7 +100,7 @@ def check_installation(installation: Installation) -> Iterator[Finding]:
     config = installation.config()
     yield from asyncio.run(check_events(env, installation))
     if config.database and config.cluster_listen is not None:
-        from apid.operate.ha_checks import check_high_availability
+        from ringstack.apid.operate.ha_checks import check_high_availability
 
         yield from asyncio.run(check_high_availability(env, installation))
         if is_serving(rows, "apid"):

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import click
 
-from apid.operate.processes import helper_processes
-from apid.services import runs_guests
 from cli.options import data_option
 from core.errors import Unavailable
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
+from ringstack.apid.operate.processes import helper_processes
+from ringstack.apid.services import runs_guests
 
 STOP_TIMEOUT_S = 150.0
 PROGRESS_NOTICE_S = 3.0

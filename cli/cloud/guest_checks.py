@@ -6,14 +6,14 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 
-from apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding
-from apid.services import runs_guests
 from computed.contract import HostProblems
 from computed.hostsync.agent_client import AgentClient
 from core.env import Env
 from core.errors import Corrupt, RingstackError
 from core.installation import Installation
 from core.rpc.mtls import Trust
+from ringstack.apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding
+from ringstack.apid.services import runs_guests
 
 
 async def check_guests(env: Env, installation: Installation) -> list[Finding]:

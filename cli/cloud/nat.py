@@ -15,12 +15,12 @@ from pathlib import Path
 import click
 import msgspec
 
-from apid.operate.processes import processes
 from cli.api_client import Body, OpenStack
 from cli.cloud.apply_settings import save_edits
 from cli.options import data_option
 from cli.settings.desired import DesiredSettings
 from core.installation import Installation
+from ringstack.apid.operate.processes import processes
 
 AGENT = "network"
 GUIDE_PATH = "docs/guides/networks.md"

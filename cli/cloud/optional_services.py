@@ -8,12 +8,12 @@ from collections.abc import Collection
 
 import msgspec
 
-from apid.services import COMPUTE, enabled_services
 from core.errors import Conflict
 from core.installation import Config, Installation
 from core.real import write_durably
+from ringstack.apid.services import COMPUTE, enabled_services
 
-# The services for which `apid.disable` has run.
+# The services for which `ringstack.apid.disable` has run.
 RECORD = "disabled-services"
 
 
@@ -67,7 +67,7 @@ def apply_without(installation: Installation, without: tuple[str, ...]) -> None:
     recorded = set(record.read_text().split()) if record.exists() else set()
     disabled = set(without) - {COMPUTE}
     if disabled - recorded and (config.database or installation.database_file.exists()):
-        command = [sys.executable, "-m", "apid.disable", "--data", str(installation.data)]
+        command = [sys.executable, "-m", "ringstack.apid.disable", "--data", str(installation.data)]
         result = subprocess.run(
             [*command, *sorted(disabled - recorded)],
             capture_output=True,

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from apid.operate.processes import processes
 from cli.options import data_option, json_option
 from core.installation import Installation
 from core.real import RealEnv
+from ringstack.apid.operate.processes import processes
 
 if TYPE_CHECKING:
-    from apid.operate.health_checks import Finding
+    from ringstack.apid.operate.health_checks import Finding
 
 MIB = 1024 * 1024
 RESPONSE_TIMEOUT_S = 1.0
@@ -23,7 +23,7 @@ RESPONSE_TIMEOUT_S = 1.0
 
 def find_problems(installation: Installation, rows: list[dict[str, Any]]) -> list[Finding]:
     """Return findings for unresponsive daemons and failed devices."""
-    from apid.operate import health_checks  # Imported here because it is slow to load.
+    from ringstack.apid.operate import health_checks  # Imported here because it is slow to load.
 
     unresponsive = [row for row in rows if row.get("silent")]
     serving = {row["name"] for row in rows if row["ready"] and row not in unresponsive}

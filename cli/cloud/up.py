@@ -18,9 +18,6 @@ from typing import Any
 import click
 import msgspec
 
-from apid.operate.processes import processes
-from apid.operate.shared_disks import shared_disk_warning
-from apid.services import OPTIONAL, runs_guests
 from cli import packaged
 from cli.cloud import compute_prerequisites, data_dir_record
 from cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
@@ -53,6 +50,9 @@ from core.rpc.mtls import AUTHORITY_KEY, MEMBERSHIP_FILE
 from core.runtime.daemon_state import STOPPED, DaemonState
 from core.settings.node import REGION
 from ring.store import local_devices
+from ringstack.apid.operate.processes import processes
+from ringstack.apid.operate.shared_disks import shared_disk_warning
+from ringstack.apid.services import OPTIONAL, runs_guests
 
 START_TIMEOUT_S = 90.0
 SLOW_START_NOTICE_S = 15.0  # Seconds before `up` prints a notice that it is still starting.

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import msgspec
 
-from apid.operate.shared_settings_checks import check_shared_settings
 from cli.settings.desired import DesiredSettings
 from core.installation import Installation
+from ringstack.apid.operate.shared_settings_checks import check_shared_settings
 from ringstack.noded import wire
 from ringstack.noded.cluster_state.settings.items import CERTIFICATE
 

@@ -21,8 +21,6 @@ from urllib.parse import quote, urlsplit
 import click
 import msgspec
 
-from apid.operate.nodes import node_statuses
-from apid.services import COMPUTE
 from cli import packaged
 from cli.api_client import OpenStack
 from cli.cloud.apply_settings import new_node_config, resolve, save_joined
@@ -48,6 +46,8 @@ from core.rpc.membership import Member, Membership
 from core.rpc.mtls import MEMBERSHIP_FILE, Trust
 from core.shared_format import FormatState, check_release
 from ring.store import RingStore
+from ringstack.apid.operate.nodes import node_statuses
+from ringstack.apid.services import COMPUTE
 from ringstack.noded import controllers, wire
 from ringstack.noded.cluster_state import checkout
 from ringstack.noded.database_cluster.record import is_managed, managed_url

@@ -15,8 +15,6 @@ from typing import Any, TypeVar
 import click
 from rich.progress import BarColumn, Progress, TextColumn
 
-from apid.operate.cluster_state import QuorumStatus, RebalanceProgress
-from apid.operate.replication import RebalanceMonitor, quorum_status
 from cli.cluster.ring_view import format_bytes
 from core.duration import duration
 from core.errors import Unavailable
@@ -24,6 +22,8 @@ from core.installation import Installation
 from core.real import RealEnv
 from ring.goal import Goal
 from ring.store import RingStore
+from ringstack.apid.operate.cluster_state import QuorumStatus, RebalanceProgress
+from ringstack.apid.operate.replication import RebalanceMonitor, quorum_status
 from store.cluster import Cluster
 from store.connect import connect
 
@@ -129,7 +129,7 @@ def describe(progress: RebalanceProgress, *, paused: bool) -> str:
 
 def show_outages(report: dict[str, Any], echo: Callable[[str], None]) -> None:
     """Print the data that users cannot read or write now, given a report with `outages`."""
-    from apid.operate.effects import DATA_AVAILABLE
+    from ringstack.apid.operate.effects import DATA_AVAILABLE
 
     if not report["running"]:
         echo("This node serves no data, because it is stopped.")

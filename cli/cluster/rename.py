@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from apid import rename_host
 from core.errors import Conflict
 from core.installation import RENAMING, Config, Installation
 from core.real import write_durably
@@ -20,6 +19,7 @@ from core.rpc.mtls import MEMBERSHIP_FILE
 from core.sql.database import Connection, Database
 from ring.device import Device
 from ring.store import RingStore
+from ringstack.apid import rename_host
 from ringstack.noded import device_cluster_record, primary
 
 

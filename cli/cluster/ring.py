@@ -14,11 +14,6 @@ from typing import Any
 
 import click
 
-from apid.operate import ring_change, ring_facts
-from apid.operate.cluster_state import ClusterState, health
-from apid.operate.replication import sample_cluster, sample_twice
-from apid.operate.ring_change import WEIGHT_DEFAULT, NewDevice, staged_ring
-from apid.operate.ring_facts import staged_changes
 from cli.cloud.init_data_dir import node_name
 from cli.cluster import ring_view
 from cli.options import data_option, json_option
@@ -31,6 +26,11 @@ from ring.policy import Policy
 from ring.report import report_table
 from ring.settings import PART_POWER_DEFAULT, Settings
 from ring.store import RingStore
+from ringstack.apid.operate import ring_change, ring_facts
+from ringstack.apid.operate.cluster_state import ClusterState, health
+from ringstack.apid.operate.replication import sample_cluster, sample_twice
+from ringstack.apid.operate.ring_change import WEIGHT_DEFAULT, NewDevice, staged_ring
+from ringstack.apid.operate.ring_facts import staged_changes
 from ringstack.noded.cluster_state import checkout
 
 CODEC_DEFAULT = "isa_l_rs_cauchy"
@@ -321,8 +321,8 @@ def replace(data: Path, *, device: str, accept_loss: bool) -> None:
 @json_option
 def status(data: Path, *, as_json: bool) -> None:
     """Show the epoch, placement quality, staged changes and under-replicated data."""
-    from apid.operate.effects import storage_effects
     from cli.cluster import rebalance
+    from ringstack.apid.operate.effects import storage_effects
 
     _refresh(data)
     store = _store(data)

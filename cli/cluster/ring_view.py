@@ -5,14 +5,14 @@ from __future__ import annotations
 from rich.console import Console
 from rich.table import Table
 
-from apid.operate.ring_change import RingPlan
-from apid.operate.ring_facts import PartitionCounts
 from ring.device import Device
 from ring.draft import Draft
 from ring.epoch import Epoch, Location
 from ring.history import Newest
 from ring.policy import Policy
 from ring.report import TableReport
+from ringstack.apid.operate.ring_change import RingPlan
+from ringstack.apid.operate.ring_facts import PartitionCounts
 
 
 def show_plan(planned: RingPlan) -> None:

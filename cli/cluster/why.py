@@ -18,8 +18,6 @@ from urllib.parse import quote
 
 import click
 
-from apid.operate.slow_requests import find_request
-from apid.operate.why_object import explain
 from cli.api_client import OpenStack, checked_body
 from cli.cloud.log_format import escape
 from cli.cluster.rebalance import query_cluster
@@ -29,6 +27,8 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
 from ring.store import RingStore
+from ringstack.apid.operate.slow_requests import find_request
+from ringstack.apid.operate.why_object import explain
 from store.record import ObjectName
 
 

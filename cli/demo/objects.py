@@ -25,8 +25,6 @@ import click
 from rich.console import Console
 from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TransferSpeedColumn
 
-from apid.operate.processes import processes
-from apid.services import runs_guests
 from cli.cloud import compute_prerequisites
 from cli.cloud.apply_settings import apply_settings, resolve
 from cli.cloud.console import link_to_console
@@ -44,6 +42,8 @@ from cli.object_client.clients import Failed, Response, S3Client, SwiftClient
 from cli.options import data_option
 from core.errors import Corrupt, Refused, RingstackError
 from core.installation import Installation
+from ringstack.apid.operate.processes import processes
+from ringstack.apid.services import runs_guests
 
 BUCKET = "demo"
 CONCURRENCY = 16

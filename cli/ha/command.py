@@ -88,9 +88,9 @@ def enable(data: Path, controllers: str, *, install: bool) -> None:
 
 
 def _print_next_steps(installation: Installation) -> None:
-    from apid.operate.ring_facts import node_loss_warnings
     from cli.cloud.floating_ips import floating_ip_warnings
     from ring.store import RingStore
+    from ringstack.apid.operate.ring_facts import node_loss_warnings
 
     try:
         warnings = asyncio.run(floating_ip_warnings(installation))

@@ -15,7 +15,6 @@ from pathlib import Path
 
 import click
 
-from apid.services import SCHEMA_OWNERS
 from cli.database_snapshot import decoded_rows, import_snapshot
 from cli.ha.nodes import retry
 from core import node_ports
@@ -23,6 +22,7 @@ from core.errors import Corrupt, Unavailable, describe
 from core.installation import Installation
 from core.node_ports import node_port
 from core.real import make_directory, sync_directory
+from ringstack.apid.services import SCHEMA_OWNERS
 from ringstack.noded.backup.snapshot import (
     SEQUENCES_TABLE,
     check_integrity,

@@ -7,16 +7,16 @@ from typing import Any
 
 import msgspec
 
-from apid.operate.ha_checks import database_findings
-from apid.operate.node_comparison import comparison_rows
-from apid.operate.ring_facts import node_loss_warnings
-from apid.operate.survey import Survey, survey_cloud
 from core.errors import RingstackError
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.membership import Membership
 from core.rpc.mtls import Trust
 from ring.store import RingStore
+from ringstack.apid.operate.ha_checks import database_findings
+from ringstack.apid.operate.node_comparison import comparison_rows
+from ringstack.apid.operate.ring_facts import node_loss_warnings
+from ringstack.apid.operate.survey import Survey, survey_cloud
 from ringstack.noded import wire
 from ringstack.noded.database_cluster.health import TIMEOUT_S, query_health
 from ringstack.noded.database_cluster.messages import EXTERNAL, MANAGED, NodeReport
@@ -101,8 +101,8 @@ async def _database_status(installation: Installation) -> Status:
 
 
 async def _external_status(installation: Installation, membership: Membership) -> Status:
-    from apid.database_watch import probe
     from core.sql.database import Database
+    from ringstack.apid.database_watch import probe
 
     client, database = NodeClient(RealEnv(), installation), Database(installation.config().database)
 

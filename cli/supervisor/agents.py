@@ -20,13 +20,13 @@ import subprocess
 import sys
 from pathlib import Path
 
-from apid.services import runs_guests
 from cli.cloud import compute_prerequisites
 from cli.supervisor.agent_directory import AgentDirectory
 from cli.supervisor.main import Supervisor, agent_specs, lock
 from core.errors import RingstackError
 from core.installation import Installation
 from core.observability import log as logs
+from ringstack.apid.services import runs_guests
 
 log = logging.getLogger("ringstack.supervisor")
 

@@ -16,7 +16,6 @@ from typing import BinaryIO, NamedTuple
 
 import msgspec
 
-from apid.services import COMPUTE
 from cli.supervisor import hang_detection
 from core.errors import RingstackError
 from core.installation import Installation
@@ -24,6 +23,7 @@ from core.observability import log_files
 from core.runtime.daemon_log import LOG_FILE
 from core.runtime.daemon_state import WAITING, DaemonState
 from core.runtime.parent_death import ALIVE_FD, LISTEN_FD, PARENT
+from ringstack.apid.services import COMPUTE
 
 log = logging.getLogger("ringstack.supervisor")
 

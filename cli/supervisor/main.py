@@ -25,7 +25,6 @@ from pathlib import Path
 
 import msgspec
 
-from apid.services import COMPUTE, SERVICES, disabled_services, runs_guests
 from cli.cloud import compute_prerequisites
 from cli.cloud.metrics_port import open_metrics_listener
 from cli.listener import listener_at, unix_listener_at
@@ -45,6 +44,7 @@ from core.runtime.daemon_state import STOPPED
 from core.runtime.parent_death import exit_with_parent
 from ring.local import objectd_names
 from ring.store import RingStore
+from ringstack.apid.services import COMPUTE, SERVICES, disabled_services, runs_guests
 
 log = logging.getLogger("ringstack.supervisor")
 BALLAST_INTERVAL_S = 2.0
@@ -390,7 +390,9 @@ def control_plane_specs(installation: Installation) -> list[DaemonSpec]:
         runs_apis &= not is_paused(installation)
     spec = partial(DaemonSpec, low_memory=True, database=config.database)
     if runs_apis:
-        specs.append(spec("apid", 1, ("apid.main", "--data", data), listens="api", stop_order=1))
+        specs.append(
+            spec("apid", 1, ("ringstack.apid.main", "--data", data), listens="api", stop_order=1)
+        )
         specs.append(
             spec(
                 "meterd",

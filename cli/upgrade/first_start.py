@@ -16,7 +16,6 @@ from typing import NamedTuple
 
 import click
 
-from apid.schema_revisions import VERSION_TABLES, Migration, pending_migrations
 from core.data_format import DATA_FORMAT
 from core.errors import Corrupt, Unavailable
 from core.format_record import installed_release, read_formats, write_formats
@@ -26,6 +25,7 @@ from core.rpc.membership import decode_signed
 from core.rpc.mtls import AUTHORITY_KEY, MEMBERSHIP_FILE
 from core.shared_format import FormatState, check_release, with_active, with_promise
 from objectd.identity import device_format
+from ringstack.apid.schema_revisions import VERSION_TABLES, Migration, pending_migrations
 from ringstack.noded.device_cluster_record import device_paths
 
 UPGRADING = "upgrading"  # Exists from the first step of an upgrade until the last.
@@ -99,7 +99,7 @@ def plan_upgrade(installation: Installation, database: str = "") -> Plan:
         after = with_active(with_promise(after, release.newest), release.newest)
     elif config.database:
         if after.active < release.newest or not (installation.identity / AUTHORITY_KEY).exists():
-            migrations = []  # The API process waits for the other nodes (`apid.schema_gate`).
+            migrations = []  # The API process waits for the other nodes (`ringstack.apid.schema_gate`).
     # Older releases cannot use the new tables. An interrupted upgrade may have migrated them.
     elif migrations or (revisions and (installation.data / UPGRADING).exists()):
         after = with_promise(after, release.newest)
@@ -217,8 +217,8 @@ def _migrate(installation: Installation, plan: Plan, database: str) -> None:
 
 
 async def _migrate_database(url: str, migrations: Sequence[Migration]) -> None:
-    from apid.schema_gate import apply_migrations
     from core.sql.database import Database
+    from ringstack.apid.schema_gate import apply_migrations
 
     database = Database(url)
     try:

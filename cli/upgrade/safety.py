@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
-from apid.operate.cluster_state import ClusterState
 from ring.epoch import Epoch
+from ringstack.apid.operate.cluster_state import ClusterState
 
 
 def stop_blockers(live: ClusterState, *, is_rebalancing: bool) -> list[str]:

@@ -8,7 +8,6 @@ from functools import partial
 
 import msgspec
 
-from apid.operate.replication import sample_cluster
 from cli.cluster.rebalance import query_cluster
 from cli.upgrade.safety import essential_nodes, missing_pieces, stop_blockers
 from core.format_record import installed_release
@@ -17,6 +16,7 @@ from core.real import RealEnv
 from core.rpc.mtls import Trust
 from core.shared_format import FormatState, Release, describe_blockers
 from ring.store import RingStore
+from ringstack.apid.operate.replication import sample_cluster
 from ringstack.noded.format_agreement import query_formats
 
 

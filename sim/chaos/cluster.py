@@ -18,7 +18,6 @@ from pathlib import Path
 
 import msgspec
 
-from apid.services import COMPUTE
 from cli.cloud.init_data_dir import CODEC, install
 from cli.cluster.node import repair_now, store_join_response
 from core.auth import keyring
@@ -31,6 +30,7 @@ from ring.draft import Draft
 from ring.policy import Policy
 from ring.settings import Settings
 from ring.store import RingStore
+from ringstack.apid.services import COMPUTE
 from ringstack.noded import certificate_authority, join_token, primary, wire
 from sim.chaos.network import Network
 from sim.chaos.node import API_PORT, OBJECT_PORT, LiveNode, Program

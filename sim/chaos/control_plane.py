@@ -14,9 +14,6 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 
-from apid.check.compare import open_facts_database
-from apid.check.facts import COLUMNS, JOB
-from apid.check.gather import Values, fetch_rows
 from blockd.backup.swift_target import ACCOUNT
 from core.auth.keyring import Keyring
 from core.auth.service_token import ServiceIdentity
@@ -24,6 +21,9 @@ from core.http.client import Client
 from core.installation import Installation, host_of
 from core.real import RealEnv
 from core.sql.database import Database
+from ringstack.apid.check.compare import open_facts_database
+from ringstack.apid.check.facts import COLUMNS, JOB
+from ringstack.apid.check.gather import Values, fetch_rows
 from sim.plane import rules
 from sim.plane.driver import DELETE_ORDER, create_initial_resources
 from sim.plane.invariant_checker import EXISTING_IDS_QUERY, OBSERVED_TABLES

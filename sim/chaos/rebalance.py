@@ -18,9 +18,9 @@ from typing import Any
 
 import msgspec
 
-from apid.operate.replication import RebalanceMonitor
 from core.errors import RingstackError, Unavailable
 from ring.store import RingStore
+from ringstack.apid.operate.replication import RebalanceMonitor
 from sim.chaos.cluster import LiveCluster
 from sim.chaos.durability import Options, create_buckets
 from sim.chaos.load import Load, PhaseStats

@@ -19,14 +19,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 import msgspec
 
-from apid.operate.processes import processes
-from apid.services import COMPUTE
 from cli.cloud.check import cloud
 from cli.cloud.env import local_variables
 from cli.cloud.init_data_dir import install
 from cli.cloud.ports import free_port
 from cli.cloud.up import start
 from core.installation import Installation
+from ringstack.apid.operate.processes import processes
+from ringstack.apid.services import COMPUTE
 from sim import history as h
 from sim import linearizability, versions
 from sim.chaos import growth

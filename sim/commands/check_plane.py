@@ -21,8 +21,6 @@ from typing import TYPE_CHECKING, NamedTuple
 import click
 import msgspec
 
-from apid.operate.processes import processes
-from apid.services import COMPUTE
 from cli.cloud.check import check_twice
 from cli.cloud.init_data_dir import install
 from cli.cloud.ports import free_port
@@ -31,6 +29,8 @@ from core.fault_injection import FAULTS_FILE, FaultConfig
 from core.installation import CONFIG, SECRETS, Installation
 from core.runtime.parent_death import PARENT
 from core.sql.database import Database
+from ringstack.apid.operate.processes import processes
+from ringstack.apid.services import COMPUTE
 from sim.chaos.nemesis import KILL, PAUSE, LiveNemesis
 
 if TYPE_CHECKING:
@@ -160,7 +160,7 @@ def running_cloud(directory: Path, database: str) -> Iterator[list[Installation]
             clouds.append(second_api_dir(first, directory / "second"))
             faults = directory / "faults.json"
             faults.write_bytes(msgspec.json.encode(FaultConfig(clock_skew_s=CLOCK_SKEW_S)))
-            stack.enter_context(run_module("apid.main", clouds[1], faults=faults))
+            stack.enter_context(run_module("ringstack.apid.main", clouds[1], faults=faults))
         yield clouds
 
 
@@ -261,7 +261,7 @@ async def run_with_faults(
         }
 
     def second() -> dict[str, int]:
-        return {"second": int((clouds[1].run / "apid.main.pid").read_text())}
+        return {"second": int((clouds[1].run / "ringstack.apid.main.pid").read_text())}
 
     nemeses = [LiveNemesis(daemons, (KILL, PAUSE), options.seed, every_s=options.every_s)]
     if len(clouds) > 1:

@@ -11,8 +11,8 @@ from typing import Any
 
 import xxhash
 
-from apid.check import compare, facts
-from apid.check.rules import RULES
+from ringstack.apid.check import compare, facts
+from ringstack.apid.check.rules import RULES
 from sim.plane import rules
 from sim.plane.ledger import MARK_BLOCK, Ledger
 from sim.plane.sim_cloud import SimCloud

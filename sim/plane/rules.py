@@ -2,7 +2,7 @@
 
 Each returned row describes a violation.
 
-`apid.check.rules` checks that services, hosts and storage agree at rest. This module adds checks on
+`ringstack.apid.check.rules` checks that services, hosts and storage agree at rest. This module adds checks on
 data that only the simulator and its users have. The queries use the service tables and the `seen`
 tables (`sim.plane.invariant_checker`), which hold the state of hosts, storage and users.
 
@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from apid.check import rules
+from ringstack.apid.check import rules
 
 VIEWS: Mapping[str, str] = {
     **rules.VIEWS,

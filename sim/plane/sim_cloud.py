@@ -12,9 +12,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from apid.control_plane import compose
-from apid.main import Mounts
-from apid.services import enabled_services
 from authd.assignment.owners import IsOwnerActive
 from authd.service import Service as IdentityService
 from authd.token.revocation_feed import RevocationFeed
@@ -39,6 +36,9 @@ from core.rpc.service_server import ServiceCalls
 from core.service.context import ServiceContext
 from core.sql.database import Database
 from imaged.content import Hasher
+from ringstack.apid.control_plane import compose
+from ringstack.apid.main import Mounts
+from ringstack.apid.services import enabled_services
 from ringstack.services.telemetry.contract import Measures
 from ringstack.services.telemetry.local_measures import LocalMeasures
 from ringstack.services.telemetry.points import MemoryPoints
@@ -214,7 +214,7 @@ class SimCloud:
         context.provide(Measures, remote_proxy(LocalMeasures(self.points), "measures"))
 
     async def _run_api(self, node: str) -> None:
-        """Run the equivalent of `apid.main`."""
+        """Run the equivalent of `ringstack.apid.main`."""
         env, installation, host = self.envs[node], Installation(self.data), self.address(node)
         config = Config("sim", host, 8080, API_PORT, "region", (), 1, node)
         url = f"sqlite:///{self.data}/cloud.db"

@@ -15,7 +15,7 @@ from typing import Any
 
 import yaml
 
-from apid.services import SERVICES
+from ringstack.apid.services import SERVICES
 from tests.access import victim_resources
 from tests.access.victim_resources import ResourceSpec
 

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from apid.operate.activity_text import phrase_of
 from core.backup_status import STORE, BackupStatus, Copy, write_status
 from core.observability.audit import AUDIT
 from core.settings.log import LogSettings
+from ringstack.apid.operate.activity_text import phrase_of
 from ringstack.dashboard.pages.telemetry import project_usage
 from ringstack.noded.backup.recovery_key import ensure_key
 from tests.dashboard.console_client import LoadedPage

@@ -7,8 +7,8 @@ import json
 import pytest
 import sqlalchemy as sa
 
-from apid.services import SERVICES
 from blockd.db import volumes
+from ringstack.apid.services import SERVICES
 from ringstack.dashboard.pages.listings import Resource
 from ringstack.dashboard.pages.messaging.client import call_sns
 from ringstack.dashboard.pages.resource_types import SOURCES, SOURCES_BY_SERVICE

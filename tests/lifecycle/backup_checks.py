@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 import pyrage
 
-from apid.services import ServiceEntry
+from ringstack.apid.services import ServiceEntry
 from tests.lifecycle.node import Node
 
 ARCHIVE, KEY_FILE = "/tmp/cloud.age", "/tmp/recovery.key"

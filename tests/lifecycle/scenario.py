@@ -6,8 +6,8 @@ from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from apid.services import SCHEMA_OWNERS, SERVICES
 from core.data_format import SHARED_FORMAT_MAX
+from ringstack.apid.services import SCHEMA_OWNERS, SERVICES
 from sim.chaos.node import CLUSTER_PORT
 from tests.lifecycle.backup_checks import KEY_FILE, back_up
 from tests.lifecycle.clients import TIMEOUT_S, Endpoint

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from apid.services import SERVICES
+from ringstack.apid.services import SERVICES
 from tests.lifecycle.workloads.table import UNLISTED_SERVICES, WORKLOADS
 
 

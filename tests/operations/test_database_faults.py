@@ -10,12 +10,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 import pytest
 import sqlalchemy as sa
 
-from apid.database_watch import record_downtime
 from core.errors import NotFound, Unavailable
 from core.real import RealEnv
 from core.sql import postgresql
 from core.sql.database import Database
 from core.sql.outage import HEARTBEAT_TIMEOUT_US
+from ringstack.apid.database_watch import record_downtime
 from tests.support.postgres import PostgresServer
 from tests.support.tcp_relay import Relay
 

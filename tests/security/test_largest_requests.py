@@ -16,7 +16,7 @@ from typing import NamedTuple
 import psutil
 import pytest
 
-from apid.services import SERVICES
+from ringstack.apid.services import SERVICES
 from tests.support import load_clock
 from tests.support.databases import DEFAULT_BACKENDS
 from tests.support.largest_requests import OBJECT_STORE, ROWS, Row

@@ -19,10 +19,6 @@ from urllib.parse import parse_qsl, urlencode, urljoin, urlsplit
 from lxml import html
 from urllib3 import encode_multipart_formdata
 
-from apid.control_plane import compose
-from apid.main import Mounts
-from apid.operate.app import API as OPERATE_API
-from apid.services import enabled_services
 from authd.identity_api import IdentityAPI
 from authd.service import Service as IdentityService
 from blockd.contract import Chunks, Nodes
@@ -38,6 +34,10 @@ from core.service.context import CatalogEntry, ServiceContext
 from core.settings.identity import IdentitySettings
 from core.settings.image import ImageSettings
 from core.settings.smtp import SmtpSettings
+from ringstack.apid.control_plane import compose
+from ringstack.apid.main import Mounts
+from ringstack.apid.operate.app import API as OPERATE_API
+from ringstack.apid.services import enabled_services
 from ringstack.dashboard.app import Console
 from ringstack.dashboard.cookies import cookie_name_for
 from ringstack.dashboard.login_links import LoginLinks

@@ -7,9 +7,6 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from apid.operate.app import API
-from apid.operate.rules import RULES
-from apid.operate.service import Service
 from core.api.app import App
 from core.api.in_process_client import InProcessClient
 from core.auth.identity import Identity
@@ -18,6 +15,9 @@ from core.http.server import Request
 from core.installation import Config, Installation, Secrets
 from ring.draft import Draft
 from ring.store import RingStore
+from ringstack.apid.operate.app import API
+from ringstack.apid.operate.rules import RULES
+from ringstack.apid.operate.service import Service
 from tests.support.identity_harness import Reply, reply_of
 from tests.support.local_cluster import KEY, LocalCluster
 

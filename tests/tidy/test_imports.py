@@ -8,7 +8,7 @@ import sys
 import tomllib
 from pathlib import Path
 
-from apid.services import SERVICES
+from ringstack.apid.services import SERVICES
 from tests.tidy.source import PACKAGES, ROOT, modules
 
 

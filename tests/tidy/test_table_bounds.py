@@ -6,7 +6,7 @@ import pkgutil
 import re
 from pathlib import Path
 
-from apid.services import SCHEMA_OWNERS
+from ringstack.apid.services import SCHEMA_OWNERS
 
 TEXT = (Path(__file__).parents[2] / "docs" / "internals" / "retention.md").read_text()
 

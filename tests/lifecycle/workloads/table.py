@@ -1,4 +1,4 @@
-"""The workload of each service, by its name in `apid/services.py`."""
+"""The workload of each service, by its name in `ringstack/apid/services.py`."""
 
 from __future__ import annotations
 

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from apid.operate.activity_merge import decode_markers, encode_markers, merge_pages
 from core.errors import Refused
 from core.observability import audit_search
 from core.observability.audit_search import Search, search_page
 from core.observability.log import format_time
 from core.observability.log_reader import REQUIRED_FIELDS
+from ringstack.apid.operate.activity_merge import decode_markers, encode_markers, merge_pages
 
 SECONDS = {"a": [1, 2, 3, 3, 9, 20], "b": [3, 4, 5, 6, 7, 8, 10, 11], "c": []}
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from apid.operate.activity_text import Reference, is_activity, phrase_of
+from ringstack.apid.operate.activity_text import Reference, is_activity, phrase_of
 
 ID, OTHER = "a" * 32, "b" * 32
 NAMES = {Reference("server", ID): "web", Reference("user", ID): "{ann}"}

@@ -8,9 +8,6 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 
-from apid.check.checker import Checker
-from apid.check.messages import RepairRequest, RepairResult
-from apid.check.repair import Services
 from blockd.db import attachments, volumes
 from computed.contract import RUNNING
 from computed.db import servers
@@ -20,6 +17,9 @@ from core.http.server import Request, Response
 from core.rpc.service_server import CALLER
 from core.sql import rows
 from core.sql.database import Connection
+from ringstack.apid.check.checker import Checker
+from ringstack.apid.check.messages import RepairRequest, RepairResult
+from ringstack.apid.check.repair import Services
 from tests.support.compute_harness import IMAGE, ComputeHarness
 from volume.contract import BLOCK_STORAGE, IMAGES
 

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from apid.check.compare import Difference, compare, persistent_differences
-from apid.check.facts import COLUMNS, OBSERVED
-from apid.check.repair import REPAIRERS
-from apid.check.rules import RULES
+from ringstack.apid.check.compare import Difference, compare, persistent_differences
+from ringstack.apid.check.facts import COLUMNS, OBSERVED
+from ringstack.apid.check.repair import REPAIRERS
+from ringstack.apid.check.rules import RULES
 
 NOW_US = 10**15
 HOUR_US = 3600 * 10**6

@@ -8,13 +8,13 @@ from typing import get_args, get_origin, get_type_hints, is_typeddict
 import msgspec
 import pytest
 
-from apid import rename_host
-from apid.check import facts
-from apid.services import SERVICES
 from blockd.api.listing import OBJECT_FILTERS
 from core.auth.identity import Identity
 from core.sql.table import ROW_TYPES
 from imaged.attributes import WRITABLE
+from ringstack.apid import rename_host
+from ringstack.apid.check import facts
+from ringstack.apid.services import SERVICES
 from ringstack.services.telemetry.accounting import billable_resources
 from ringstack.services.telemetry.alarms import event_types
 from sim.chaos.control_plane import OBSERVED_COLUMNS
@@ -65,7 +65,7 @@ def test_consistency_check_and_simulator_select_existing_columns() -> None:
 
 def test_rules_read_existing_json_keys() -> None:
     assert not unresolved(*JSON_PATHS)
-    for module in ("apid/check/rules.py", "sim/plane/rules.py"):
+    for module in ("ringstack/apid/check/rules.py", "sim/plane/rules.py"):
         keys = set(re.findall(r"'\$(\.[\w.]+)'", (ROOT / module).read_text()))
         for key in keys - {".image_type"}:  # An image's properties have no declared keys.
             assert any(path.endswith(key) for path in JSON_PATHS), f"add {key} to JSON_PATHS"

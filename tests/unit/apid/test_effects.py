@@ -8,15 +8,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from apid.operate.effects import (
-    NodeView,
-    api_effects,
-    database_effects,
-    node_effects,
-    storage_effects,
-)
-from apid.operate.node_comparison import compare_nodes
-from apid.operate.survey import Survey
 from cli.cloud.self_signed import ensure_certificate
 from cli.ha.status import format_status, with_survey
 from core.clock_skew import skews_s
@@ -24,6 +15,15 @@ from core.installation import Config, Installation
 from core.node_health import NO_QUORUM, health_problem, record_clock_skew
 from objectd.wire import DeviceStatus
 from ring.build import build
+from ringstack.apid.operate.effects import (
+    NodeView,
+    api_effects,
+    database_effects,
+    node_effects,
+    storage_effects,
+)
+from ringstack.apid.operate.node_comparison import compare_nodes
+from ringstack.apid.operate.survey import Survey
 from ringstack.noded.database_cluster.verdict import PRIMARY, ControllerHealth, assess
 from ringstack.noded.node_report import NodeReport
 from tests.model import rings

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import sqlalchemy as sa
 
-from apid import rename_host
 from computed.db import hosts
 from core.errors import Conflict
 from core.sql import rows
+from ringstack.apid import rename_host
 from tests.support.block_harness import BlockStorageHarness
 from tests.support.compute_harness import ComputeHarness
 

@@ -11,17 +11,17 @@ from pathlib import Path
 import msgspec
 import yaml
 
-from apid.operate.cluster_state import ClusterState, RebalanceProgress
-from apid.operate.replication import RebalanceMonitor
-from apid.operate.ring_report import Moving, disks_of, report
-from apid.operate.slow_requests import find_request, slowest
-from apid.operate.ttl_cache import TtlCache
 from cli.cluster.rebalance import describe
 from core.api.route import PUBLIC
 from objectd.wire import DeviceStatus
 from ring.draft import Draft
 from ring.goal import Goal
 from ring.new_devices import new_devices, next_name
+from ringstack.apid.operate.cluster_state import ClusterState, RebalanceProgress
+from ringstack.apid.operate.replication import RebalanceMonitor
+from ringstack.apid.operate.ring_report import Moving, disks_of, report
+from ringstack.apid.operate.slow_requests import find_request, slowest
+from ringstack.apid.operate.ttl_cache import TtlCache
 from store.rebalance.measure import PlacementState
 from store.record import ObjectName
 from store.repair.plan import DeviceSummary

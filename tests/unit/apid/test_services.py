@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from apid.disable import disable_services
-from apid.operate.slow_requests import OPERATION_LABELS
-from apid.services import SERVICES, ServiceEntry, enabled_services
 from blockd.agent import wire as block_wire
 from core.errors import Conflict, Refused
+from ringstack.apid.disable import disable_services
+from ringstack.apid.operate.slow_requests import OPERATION_LABELS
+from ringstack.apid.services import SERVICES, ServiceEntry, enabled_services
 from ringstack.services.telemetry import wire as meter_wire
 from tests.support.compute_harness import ComputeHarness
 

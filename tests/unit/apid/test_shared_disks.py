@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from apid.operate.shared_disks import describe_shared_disks, shared_disk_warning
+from ringstack.apid.operate.shared_disks import describe_shared_disks, shared_disk_warning
 from tests.unit.noded.cluster import create_primary
 
 

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from apid.operate.health_checks import check_capacity
-from apid.operate.space import Point, full_in_s, render_usage
-from apid.operate.space_log import FILE, SAMPLES_MAX, append_sample, history
 from core.duration import duration
 from core.installation import Installation
+from ringstack.apid.operate.health_checks import check_capacity
+from ringstack.apid.operate.space import Point, full_in_s, render_usage
+from ringstack.apid.operate.space_log import FILE, SAMPLES_MAX, append_sample, history
 
 HOUR_US, DAY_S, GB = 3_600_000_000, 86_400, 10**9
 

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from apid.operate.damage_checks import damage_findings
 from blockd.agent.wire import OpenCall
 from blockd.nbd.wire import Command, Error
 from core.errors import Corrupt
 from core.observability.damage import DAMAGE
 from core.observability.metrics import Metrics
+from ringstack.apid.operate.damage_checks import damage_findings
 from tests.unit.blockd.node import Node, on_node
 
 

@@ -19,8 +19,6 @@ import pyrage
 import pytest
 from click.testing import CliRunner, Result
 
-from apid import schema_gate
-from apid.operate.backup_checks import check_backups
 from cli.backup import restore
 from cli.backup.adopt import write_image
 from cli.cloud.backup_notices import check_backup_directory
@@ -45,6 +43,8 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.sql.database import Database
 from objectd.identity import DeviceIdentity, write_identity
+from ringstack.apid import schema_gate
+from ringstack.apid.operate.backup_checks import check_backups
 from ringstack.noded.backup import archive, recovery_key
 from ringstack.noded.backup.create import create_local_archive
 from ringstack.noded.backup.job import back_up

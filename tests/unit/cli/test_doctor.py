@@ -9,16 +9,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from apid.operate.health_checks import (
+from cli.cloud.doctor import check_haproxy, check_ipxe
+from objectd import wire
+from ring.build import build
+from ringstack.apid.operate.health_checks import (
     check_certificate,
     check_partition_count,
     device_finding,
     network_findings,
     process_finding,
 )
-from cli.cloud.doctor import check_haproxy, check_ipxe
-from objectd import wire
-from ring.build import build
 from tests.model import rings
 
 

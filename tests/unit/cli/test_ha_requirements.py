@@ -13,7 +13,6 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from apid.operate.ring_facts import node_loss_warnings
 from cli.cloud.desired_config import desired_config
 from cli.cluster.readdress import check_cluster_change
 from cli.database_snapshot import copy_table
@@ -27,6 +26,7 @@ from core.errors import Conflict, Refused
 from core.installation import Installation
 from core.rpc.membership import Member, Membership
 from ring.store import RingStore
+from ringstack.apid.operate.ring_facts import node_loss_warnings
 from ringstack.noded.database_cluster import steps
 from ringstack.noded.database_cluster.layout import Cluster, Record, Seat
 from ringstack.noded.database_cluster.messages import NodeReport

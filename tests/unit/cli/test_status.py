@@ -17,7 +17,6 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from apid.operate.processes import helper_processes, processes, pss_bytes
 from cli.cloud.init_data_dir import install
 from cli.cloud.up import log_tail
 from cli.main import main
@@ -28,6 +27,7 @@ from core.errors import Refused
 from core.installation import Installation
 from core.runtime import netns
 from core.runtime.daemon_state import STOPPED, DaemonState
+from ringstack.apid.operate.processes import helper_processes, processes, pss_bytes
 from tests.unit.cli.installations import install_cloud
 
 

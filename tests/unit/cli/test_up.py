@@ -14,7 +14,6 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from apid.operate import ring_change
 from cli.cloud import desired_config
 from cli.cloud.ports import EPHEMERAL_PORT_RANGE, free_port
 from cli.cloud.up import start
@@ -26,6 +25,7 @@ from core.real import RealEnv
 from ring.file import encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore, local_devices
+from ringstack.apid.operate import ring_change
 from ringstack.noded import device_cluster_record
 from ringstack.noded.primary import membership_of
 from tests.support.small_disk import fill, small_disk

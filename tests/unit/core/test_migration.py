@@ -12,13 +12,13 @@ from alembic import command
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 
-from apid.services import SCHEMA_OWNERS
 from blockd.migrations import SCHEMA as BLOCK
 from core.errors import Refused
 from core.sql.database import Database, Schema
 from core.sql.migration import config_of, draft, migrate_fully, revisions_of
 from core.sql.schema_upgrade import migrate
 from core.sql.table import ROW_TYPES
+from ringstack.apid.services import SCHEMA_OWNERS
 
 SCHEMA_BY_SERVICE = {entry.name: entry.load_schema() for entry in SCHEMA_OWNERS}
 SCHEMAS = pytest.mark.parametrize("schema", SCHEMA_BY_SERVICE.values(), ids=SCHEMA_BY_SERVICE)

@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 from pycdlib.pycdlib import PyCdlib
 
-from apid.check.compare import compare
-from apid.check.gather import gather
 from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows
+from ringstack.apid.check.compare import compare
+from ringstack.apid.check.gather import gather
 from ringstack.services.baremetal import app as baremetal_app
 from ringstack.services.baremetal import diskless, tables
 from ringstack.services.baremetal.conductor.instance import config_drive

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 import xxhash
 
-from apid.operate.damage_checks import damage_findings
 from core.errors import Corrupt, Unavailable
 from core.observability.damage import DAMAGE, REPORT_LIFETIME_S
 from core.observability.metrics import Metrics
+from ringstack.apid.operate.damage_checks import damage_findings
 from ringstack.services.telemetry.contract import Incoming
 from ringstack.services.telemetry.store.entry import CHECKSUM
 from ringstack.services.telemetry.store.points import RingPoints

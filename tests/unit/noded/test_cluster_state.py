@@ -13,7 +13,6 @@ from typing import NamedTuple, NoReturn
 import msgspec
 import pytest
 
-from apid.operate import ring_change
 from core.auth import keyring
 from core.errors import Conflict, Corrupt, Refused, Unavailable
 from core.installation import Installation
@@ -22,6 +21,7 @@ from core.rpc.membership import Membership
 from core.rpc.mtls import AUTHORITY_KEY, MEMBERSHIP_FILE, Trust
 from ring.goal import Goal
 from ring.store import RingStore
+from ringstack.apid.operate import ring_change
 from ringstack.noded import controllers, key_rotation, primary, wire
 from ringstack.noded.backup import recovery_key
 from ringstack.noded.cluster_state import cache, checkout, sealed_keys, state_rows

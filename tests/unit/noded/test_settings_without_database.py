@@ -10,7 +10,6 @@ import msgspec
 import pytest
 from cryptography import x509
 
-from apid.operate.shared_settings_checks import check_shared_settings
 from cli.cloud.apply_settings import apply_settings, resolve
 from cli.cloud.certificate_bundle import bundle_path
 from cli.cloud.desired_config import desired_config
@@ -25,6 +24,7 @@ from core.real import RealEnv
 from core.rpc.frame import Frame
 from core.rpc.mtls import Trust
 from core.settings.shared import NODE_SETTINGS
+from ringstack.apid.operate.shared_settings_checks import check_shared_settings
 from ringstack.noded import primary, wire
 from ringstack.noded.cluster_state.settings import joining
 from ringstack.noded.cluster_state.settings.primary_rows import PrimaryRows

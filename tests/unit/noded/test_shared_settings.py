@@ -12,7 +12,6 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from apid.operate.shared_settings_checks import check_shared_settings
 from cli.cloud.apply_settings import resolve
 from cli.cloud.desired_config import desired_config
 from cli.cloud.self_signed import ensure_certificate
@@ -26,6 +25,7 @@ from core.installation import Config, Installation, Secrets
 from core.shared_format import FormatState
 from core.sql.database import Connection, Database
 from core.sql.schema_upgrade import migrate
+from ringstack.apid.operate.shared_settings_checks import check_shared_settings
 from ringstack.noded.cluster_state import documents
 from ringstack.noded.cluster_state.migrations import SCHEMA
 from ringstack.noded.cluster_state.settings import state
@@ -94,7 +94,7 @@ def settle(*nodes: Node) -> None:
 def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Node, Node]]:
     """A seeded primary node with one policy file, and a node that has not synchronized yet."""
     monkeypatch.setattr(state, "is_sharing", lambda _: True)
-    monkeypatch.setattr("apid.operate.shared_settings_checks.is_sharing", lambda _: True)
+    monkeypatch.setattr("ringstack.apid.operate.shared_settings_checks.is_sharing", lambda _: True)
     monkeypatch.setattr("os.fsync", lambda _: None)
     database = Database(f"sqlite:///{tmp_path}/cloud.db")
     with asyncio.Runner() as runner:

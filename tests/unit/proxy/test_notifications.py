@@ -9,7 +9,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from apid.operate.event_checks import backlog_findings
 from core.auth.identity import Identity as Verified
 from core.auth.identity_wire import PrincipalName
 from core.observability.request_scope import RequestScope
@@ -22,6 +21,7 @@ from proxy.notification.notifier import Notifier
 from proxy.notification.selection import CONSUMER, record_events
 from proxy.s3.expiration import LifecycleWorker
 from proxy.s3.lifecycle import DAY_US
+from ringstack.apid.operate.event_checks import backlog_findings
 from ringstack.services.queues.engine import queues, subscriptions
 from ringstack.services.queues.engine.records import Queue, Subscription, Topic
 from sim.cluster import SimCluster

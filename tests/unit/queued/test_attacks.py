@@ -11,7 +11,6 @@ from urllib.parse import urlencode
 import msgspec
 from msgspec.structs import replace
 
-from apid.operate.activity_text import phrase_of
 from core.auth.access_rules import AccessRule
 from core.http.message import Body, Request, Response
 from core.observability.audit import AUDIT, result_of
@@ -20,6 +19,7 @@ from core.rpc import queue_wire as wire
 from core.rpc.queue_client import QueueClient
 from core.rpc.queue_events import POST_PATH, Document, SignedUrl
 from core.timestamps import format_seconds
+from ringstack.apid.operate.activity_text import phrase_of
 from ringstack.services.queues.aws.authorization import Resource, Source, may_deliver
 from ringstack.services.queues.engine import messages, queues
 from ringstack.services.queues.main import create_apis
