@@ -49,13 +49,13 @@ $(DEV_STAMP): requirements/dev.txt pyproject.toml setup.sh
 
 # Runs every time, because an earlier attempt may have failed without network access or root.
 guests: $(RUN_STAMP)
-	@$(BIN)/python -m cli.cloud.compute_prerequisites
+	@$(BIN)/python -m ringstack.cli.cloud.compute_prerequisites
 
 install: setup ## Install the command for all users and a systemd service (requires root)
-	@$(BIN)/python -m cli.cloud.systemd $(DATA_OPTION)
+	@$(BIN)/python -m ringstack.cli.cloud.systemd $(DATA_OPTION)
 
 uninstall: $(RUN_STAMP) ## Reverse `make install`; keeps the cloud's data (requires root)
-	@$(BIN)/python -m cli.cloud.systemd --uninstall
+	@$(BIN)/python -m ringstack.cli.cloud.systemd --uninstall
 
 packages: ## Build the Debian package and the OCI image in build/packages
 	@deploy/debian/build.sh

@@ -11,9 +11,9 @@ import time
 from typing import Any, NamedTuple
 
 from bench.quantile import percentiles_ms
-from cli.api_client import OpenStack, poll_until
-from cli.cloud.default_resources import IMAGE, PRIVATE
 from core.errors import NotFound, Refused
+from ringstack.cli.api_client import OpenStack, poll_until
+from ringstack.cli.cloud.default_resources import IMAGE, PRIVATE
 
 COMPUTE, NETWORK, IMAGES = "/compute/v2.1", "/network/v2.0", "/image/v2/images"
 VOLUMES = "/volume/v3/volumes"

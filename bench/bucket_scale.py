@@ -32,10 +32,10 @@ from bench.load import LoadStats
 from bench.quantile import percentiles_ms
 from bench.target import S3, Target, targets_of, temporary_cloud
 from bench.workloads import check_stored, stamped
-from cli.object_client.clients import S3_PAGE_MAX, S3Client
-from cli.object_client.connection import Failed, Response
 from core.installation import Installation
 from core.real import RealEnv
+from ringstack.cli.object_client.clients import S3_PAGE_MAX, S3Client
+from ringstack.cli.object_client.connection import Failed, Response
 from store.connect import connect
 from store.repair.throttle import Throttle
 from store.sweep.agent import RATE_BYTES_S
@@ -221,7 +221,7 @@ def allocated_bytes(directory: Path) -> int:
 
 def run_fsck(installation: Installation) -> bool:
     """Run `ringstack fsck`, print its time and peak memory, and return True if it was clean."""
-    command = [sys.executable, "-m", "cli.main", "fsck", "--data", str(installation.data)]
+    command = [sys.executable, "-m", "ringstack.cli.main", "fsck", "--data", str(installation.data)]
     started, peak_kib = time.perf_counter(), 0
     # `ru_maxrss` would include this process's memory, which the child inherits before `exec`.
     with subprocess.Popen(command, stdout=sys.stderr, cwd=Path(__file__).parent.parent) as process:

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
-from cli.options import data_option, json_option, optional_data_option
 from core.installation import Installation
+from ringstack.cli.options import data_option, json_option, optional_data_option
 
 if TYPE_CHECKING:
     from bench.object import Announce, Plan
@@ -353,7 +353,7 @@ def block(
     from bench import block as blocks
     from bench import ceilings, report
     from bench import peer_rbd as ceph
-    from cli.services import volume, volume_attachment
+    from ringstack.cli.services import volume, volume_attachment
 
     blocks.check_tools()
     if peer_rbd:
@@ -434,8 +434,8 @@ def identity(
     """Benchmark logins and token validation, over HTTP and in process."""
     from bench import identity as load
     from bench.peer_keystone import PROJECT, USER, KeystonePeer, install
-    from cli.cloud.env import local_variables
     from core.real import RealEnv
+    from ringstack.cli.cloud.env import local_variables
 
     python = peer_python or KEYSTONE_DIRECTORY.expanduser() / "bin" / "python"
     if peer_keystone and not python.exists() and not peer_install:
@@ -533,7 +533,7 @@ def boot(*, data: Path, count: int, as_json: bool) -> None:
     import asyncio
 
     from bench import boot as load
-    from cli.api_client import OpenStack
+    from ringstack.cli.api_client import OpenStack
 
     figures = asyncio.run(load.bench(OpenStack(Installation(data)), (1, 10, 100), count))
     if as_json:

@@ -20,13 +20,13 @@ from typing import Any, NamedTuple
 from bench.load import LoadStats, run
 from bench.processes import cpu_seconds, memory_bytes
 from bench.quantile import percentiles_ms
-from cli.object_client.connection import Failed, Pool, Response
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.auth.keyring import Keyring
 from core.auth.revocation import USER, Revocation, RevocationList
 from core.auth.token import NONCE_BYTES, encrypt_identity, key_of
 from core.env import Env
+from ringstack.cli.object_client.connection import Failed, Pool, Response
 
 OFFLINE_COUNT = 40_000
 REVOCATIONS = 1_000

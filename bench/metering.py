@@ -30,7 +30,6 @@ from bench.figure import GET, KIB, PUT, Case
 from bench.quantile import percentiles_ms
 from bench.target import S3, Target, targets_of, temporary_cloud
 from bench.workloads import SmallObjectWorkload
-from cli.object_client.connection import Failed
 from computed.agent.meters import open_meters
 from computed.agent.readings import DISK_METERS, INTERFACE_METERS, MEMORY_METERS, Statistics
 from computed.db import servers
@@ -42,6 +41,7 @@ from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
 from core.sql.database import Database
 from networkd.contract import tap_name
+from ringstack.cli.object_client.connection import Failed
 
 SIZE = 4 * KIB
 CONNECTIONS = 4

@@ -21,11 +21,11 @@ from bench import load
 from bench.key import KEY_COUNT, key_body, key_name
 from bench.object import remove_container
 from bench.target import Target
-from cli.cloud.env import local_variables
-from cli.object_client.clients import Client
-from cli.object_client.connection import Failed, Response
 from core.errors import failure_reason
 from core.installation import Installation
+from ringstack.cli.cloud.env import local_variables
+from ringstack.cli.object_client.clients import Client
+from ringstack.cli.object_client.connection import Failed, Response
 
 ROOT = Path(__file__).parent.parent
 REQUIREMENTS = ROOT / "requirements/bench.txt"

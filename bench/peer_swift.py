@@ -21,8 +21,8 @@ import time
 from pathlib import Path
 
 from bench.peer import Peer, free_ports, signal_group
-from cli.object_client.connection import Failed
 from core.errors import failure_reason
+from ringstack.cli.object_client.connection import Failed
 
 DISTRIBUTION = "swift==2.38.3"
 DEVICES = ("d1", "d2", "d3", "d4")

@@ -14,8 +14,8 @@ from typing import Any, Protocol
 
 import msgspec
 
-from cli.object_client.connection import TIMEOUT_S, Failed, Pool
 from core.auth import sigv4
+from ringstack.cli.object_client.connection import TIMEOUT_S, Failed, Pool
 
 SIGNED_HEADERS = b"content-type;host;x-amz-date;x-amz-target"
 

@@ -23,9 +23,9 @@ from bench.processes import cpu_seconds, memory_bytes
 from bench.quantile import percentiles_ms
 from bench.queue_clients import QueueClient, SqsClient
 from bench.report import show_table
-from cli.cloud.env import local_variables
-from cli.object_client.connection import Failed
 from core.installation import Installation
+from ringstack.cli.cloud.env import local_variables
+from ringstack.cli.object_client.connection import Failed
 
 BODY_BYTES = 1024
 CLIENT_COUNTS = (1, 32)

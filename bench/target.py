@@ -23,12 +23,12 @@ from bench.figure import RINGSTACK, StoreSetup
 from bench.peer_s3 import REGION, S3Peer
 from bench.peer_swift import SwiftPeer
 from bench.processes import cpu_seconds, memory_bytes
-from cli.cloud.env import local_variables
-from cli.locate_data_dir import environment_for
-from cli.object_client.clients import Client, S3Client, SwiftClient
-from cli.object_client.connection import Failed
 from core.installation import Installation
 from core.runtime.daemon_state import DaemonState
+from ringstack.cli.cloud.env import local_variables
+from ringstack.cli.locate_data_dir import environment_for
+from ringstack.cli.object_client.clients import Client, S3Client, SwiftClient
+from ringstack.cli.object_client.connection import Failed
 
 S3, SWIFT = "s3", "swift"
 PEER_SWIFT, PEER_S3 = "OpenStack Swift", "peer s3"
@@ -209,7 +209,7 @@ def temporary_cloud(directory: Path, *options: str, keep: bool = False) -> Itera
 
 
 def _run_ringstack(data: Path, *arguments: str) -> None:
-    command = [sys.executable, "-m", "cli.main", *arguments]
+    command = [sys.executable, "-m", "ringstack.cli.main", *arguments]
     process = subprocess.run(
         command,
         capture_output=True,

@@ -35,11 +35,13 @@ CONFIG = "config.json"
 SETTINGS = "ringstack.toml"  # The operator's desired settings. Only the CLI reads this file.
 SECRETS = "secrets.json"
 GENERATED_CERTIFICATE = ("tls/own.crt", "tls/own.key")  # For HTTPS without an operator's files.
-# Holds the former name and zone until a rename is complete; see `cli.cluster.rename`.
+# Holds the former name and zone until a rename is complete; see `ringstack.cli.cluster.rename`.
 RENAMING = "renaming"
 # Appended to the data directory's name for the directory of separately supervised agents.
 AGENTS_SUFFIX = ".agents"
-RESTORING = "restoring.json"  # Exists until a restore is complete; see `cli.backup.restore`.
+RESTORING = (
+    "restoring.json"  # Exists until a restore is complete; see `ringstack.cli.backup.restore`.
+)
 IDENTITY = "device.json"  # File at the root of each device.
 IDENTITY_VERSION_TABLE = "identity_version"
 NOT_FOR_DEVICES = frozenset(  # Subdirectories of the data directory that cannot hold devices.
@@ -54,7 +56,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The applied settings of one machine, and the state that Ringstack maintains for it.
 
     `ringstack up` derives the settings from `ringstack.toml`, so a command that changes one must
-    also change that file (`cli.settings.file`). Each field that holds a Struct is a table of that
+    also change that file (`ringstack.cli.settings.file`). Each field that holds a Struct is a table of that
     file, named without the suffix `_settings`. An unknown key is an error.
 
     Attributes:
@@ -399,7 +401,7 @@ class Installation:
     def separate_agents(self) -> Installation | None:
         """Return the agents' data directory if root runs them separately, or else None.
 
-        See `cli.supervisor.agents`.
+        See `ringstack.cli.supervisor.agents`.
         """
         directory = Path(f"{self.data}{AGENTS_SUFFIX}")
         is_separate = directory.is_dir() and not directory.lstat().st_uid
@@ -411,7 +413,7 @@ class Installation:
             pid = int(self.pid_file.read_text())
         except (FileNotFoundError, ValueError):
             return None
-        return pid if self.process_runs(pid, "cli.supervisor") else None
+        return pid if self.process_runs(pid, "ringstack.cli.supervisor") else None
 
     def settled(self) -> bool:
         """Return True unless a supervisor is currently starting or stopping."""

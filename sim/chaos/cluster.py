@@ -18,8 +18,6 @@ from pathlib import Path
 
 import msgspec
 
-from cli.cloud.init_data_dir import CODEC, install
-from cli.cluster.node import repair_now, store_join_response
 from core.auth import keyring
 from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
 from core.errors import Refused, Unavailable
@@ -31,6 +29,8 @@ from ring.policy import Policy
 from ring.settings import Settings
 from ring.store import RingStore
 from ringstack.apid.services import COMPUTE
+from ringstack.cli.cloud.init_data_dir import CODEC, install
+from ringstack.cli.cluster.node import repair_now, store_join_response
 from ringstack.noded import certificate_authority, join_token, primary, wire
 from sim.chaos.network import Network
 from sim.chaos.node import API_PORT, OBJECT_PORT, LiveNode, Program

@@ -7,8 +7,8 @@ import contextlib
 import itertools
 import random
 
-from cli.object_client.clients import Failed, S3Client
 from core.installation import Installation
+from ringstack.cli.object_client.clients import Failed, S3Client
 from sim.chaos.workload import CONTAINER, TIMEOUT_S, Endpoints
 
 SHARD_ROWS = 8

@@ -12,13 +12,13 @@ import time
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from cli.locate_data_dir import environment_for
 from core.errors import Unavailable
 from core.fault_injection import FAULTS_FILE, FaultConfig, FaultyDisk
 from core.installation import Installation
 from ring.device import Device
 from ring.local import devices_of
 from ring.store import RingStore
+from ringstack.cli.locate_data_dir import environment_for
 from sim.chaos.network import Network, kill
 from sim.chaos.workload import Endpoints
 
@@ -133,7 +133,7 @@ class LiveNode:
 
     def _popen(self, *arguments: str) -> subprocess.Popen[str]:
         python, source = self.program or (sys.executable, os.environ.get("PYTHONPATH", ""))
-        command = [python, "-m", "cli.main", *arguments]
+        command = [python, "-m", "ringstack.cli.main", *arguments]
         return subprocess.Popen(
             self.network.command(self.number, *command, "--data", str(self.installation.data)),
             env={

@@ -35,7 +35,9 @@ def program_at(path: Path) -> Program:
     if not path.is_dir():
         return Program(str(path), "")
     if not (path / "cli" / "main.py").exists():
-        raise Refused("NoRelease", f"{path} is not a clone of Ringstack: it has no cli/main.py")
+        raise Refused(
+            "NoRelease", f"{path} is not a clone of Ringstack: it has no ringstack/cli/main.py"
+        )
     python = path / ".venv" / "bin" / "python"
     return Program(str(python) if python.exists() else sys.executable, str(path))
 

@@ -1,1 +1,1 @@
-"""The `ringstack sim` and `ringstack check` commands, which `cli.main` loads by name."""
+"""The `ringstack sim` and `ringstack check` commands, which `ringstack.cli.main` loads by name."""

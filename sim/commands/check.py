@@ -19,14 +19,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 import msgspec
 
-from cli.cloud.check import cloud
-from cli.cloud.env import local_variables
-from cli.cloud.init_data_dir import install
-from cli.cloud.ports import free_port
-from cli.cloud.up import start
 from core.installation import Installation
 from ringstack.apid.operate.processes import processes
 from ringstack.apid.services import COMPUTE
+from ringstack.cli.cloud.check import cloud
+from ringstack.cli.cloud.env import local_variables
+from ringstack.cli.cloud.init_data_dir import install
+from ringstack.cli.cloud.ports import free_port
+from ringstack.cli.cloud.up import start
 from sim import history as h
 from sim import linearizability, versions
 from sim.chaos import growth
@@ -462,7 +462,7 @@ async def run_clients(
 
 async def create_test_container(endpoints: Endpoints) -> None:
     """Create the container that the test uses."""
-    from cli.object_client.clients import S3Client
+    from ringstack.cli.object_client.clients import S3Client
 
     async with S3Client(
         endpoints.s3_url, endpoints.access_key, endpoints.secret_key, endpoints.region

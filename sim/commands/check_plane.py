@@ -21,16 +21,16 @@ from typing import TYPE_CHECKING, NamedTuple
 import click
 import msgspec
 
-from cli.cloud.check import check_twice
-from cli.cloud.init_data_dir import install
-from cli.cloud.ports import free_port
-from cli.cloud.up import start
 from core.fault_injection import FAULTS_FILE, FaultConfig
 from core.installation import CONFIG, SECRETS, Installation
 from core.runtime.parent_death import PARENT
 from core.sql.database import Database
 from ringstack.apid.operate.processes import processes
 from ringstack.apid.services import COMPUTE
+from ringstack.cli.cloud.check import check_twice
+from ringstack.cli.cloud.init_data_dir import install
+from ringstack.cli.cloud.ports import free_port
+from ringstack.cli.cloud.up import start
 from sim.chaos.nemesis import KILL, PAUSE, LiveNemesis
 
 if TYPE_CHECKING:

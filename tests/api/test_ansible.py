@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from cli.cloud import compute_prerequisites
-from cli.guest import image as guest_image
+from ringstack.cli.cloud import compute_prerequisites
+from ringstack.cli.guest import image as guest_image
 from tests.api.client_programs import ANSIBLE_OPENSTACK_PACKAGES, ANSIBLE_OPENSTACK_VENV, ROOT
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud

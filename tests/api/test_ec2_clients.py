@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from cli.cloud import compute_prerequisites
-from cli.guest import image as guest_image
+from ringstack.cli.cloud import compute_prerequisites
+from ringstack.cli.guest import image as guest_image
 from tests.api.client_programs import (
     ANSIBLE_OPENSTACK_VENV,
     PROGRAMS,

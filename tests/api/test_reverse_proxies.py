@@ -18,9 +18,9 @@ import pytest
 from websockets import ConnectionClosed, Origin
 from websockets.asyncio.client import connect
 
-from cli.cloud import self_signed
-from cli.cloud.ports import free_port
 from core.installation import Installation
+from ringstack.cli.cloud import self_signed
+from ringstack.cli.cloud.ports import free_port
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, create_file_tree, differences
 from tests.support.two_node_lab import until

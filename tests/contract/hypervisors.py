@@ -10,13 +10,13 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from blockd.nbd import sockets
-from cli.cloud import compute_prerequisites
 from computed.agent.domain_xml import HostSettings
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
 from computed.contract import Capacity, Disk, Hypervisor
 from core.real import RealEnv
 from core.runtime import netns
+from ringstack.cli.cloud import compute_prerequisites
 from tests.support import nbd_tools, tool_install
 
 CAPACITY = Capacity(2, 2048, 10, "QEMU", 0, "host-1")

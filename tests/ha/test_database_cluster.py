@@ -21,13 +21,13 @@ import asyncpg
 import pytest
 import requests
 
-from cli.cloud.ports import free_port
 from core import node_ports
 from core.errors import Unavailable
 from core.installation import Installation
 from core.node_ports import node_port
 from core.real import RealEnv
 from core.rpc.mtls import Trust
+from ringstack.cli.cloud.ports import free_port
 from ringstack.noded.database_cluster import packages, record
 from ringstack.noded.database_cluster.health import query_health
 from ringstack.noded.database_cluster.layout import CLIENT, DATABASE, MEMBER, ROLE, SUPERUSER
@@ -47,7 +47,7 @@ KILLED = 99
 INTERRUPTER = f"""
 import os, pathlib, re, sys
 import click
-from cli.main import main
+from ringstack.cli.main import main
 
 seen = pathlib.Path(sys.argv.pop(1))
 

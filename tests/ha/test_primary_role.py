@@ -15,12 +15,12 @@ from pathlib import Path
 
 import pytest
 
-from cli.api_client import OpenStack
 from core.installation import Installation
 from core.rpc.membership import Membership
 from core.rpc.mtls import Trust
 from ring.history import file_name
 from ring.store import RingStore
+from ringstack.cli.api_client import OpenStack
 from ringstack.noded.backup import recovery_key
 from ringstack.noded.cluster_state.activation import activate, set_controllers
 from ringstack.noded.controllers import has_authority_key

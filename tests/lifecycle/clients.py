@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import boto3
 import requests
 
-from cli.api_client import VERSIONS
+from ringstack.cli.api_client import VERSIONS
 from tests.lifecycle.node import Node
 from tests.lifecycle.waiting import until
 

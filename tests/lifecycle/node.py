@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
-from cli import packaged
-from cli.guest import image as guest_image
 from core.installation import Installation
+from ringstack.cli import packaged
+from ringstack.cli.guest import image as guest_image
 from ringstack.noded.database_cluster.record import read_record
 from ringstack.noded.database_cluster.seat_files import seat_directory
 from tests.lifecycle.container import TIMEOUT_S, Container
@@ -207,9 +207,13 @@ class SourceNode(Node):
     def install(self, release: Path) -> None:
         command = self.path("/usr/local/bin/ringstack")
         variables = f"PYTHONPATH='{release}' RINGSTACK_DATA={DATA}"
-        command.write_text(f"#!/bin/sh\n{variables} exec '{sys.executable}' -m cli.main \"$@\"\n")
+        command.write_text(
+            f"#!/bin/sh\n{variables} exec '{sys.executable}' -m ringstack.cli.main \"$@\"\n"
+        )
         command.chmod(0o755)
-        self.run(sys.executable, "-m", "cli.cloud.compute_prerequisites")  # As in `make setup`.
+        self.run(
+            sys.executable, "-m", "ringstack.cli.cloud.compute_prerequisites"
+        )  # As in `make setup`.
         self.run("mkdir", "--parents", DISK)
 
     def reboot(self) -> None:

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from tests.old_data import contents
 
-COMMAND = (sys.executable, "-m", "cli.main")
+COMMAND = (sys.executable, "-m", "ringstack.cli.main")
 DERIVED_FILES = ("index", "logs", "audit", "run", "lock", "*.hint")
 
 

@@ -17,8 +17,8 @@ import requests
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from cli.cloud.metrics_port import metrics_address
 from core.installation import Installation
+from ringstack.cli.cloud.metrics_port import metrics_address
 from tests.access.cloud import PASSWORD, VictimCloud
 from tests.api.compute_hosts import memory_hosts
 from tests.support.planted_secrets import PlantedSecrets, encodings

@@ -16,10 +16,10 @@ import pytest
 import requests
 import yaml
 
-from cli.cloud import self_signed
-from cli.cloud.ports import free_port
-from cli.cloud.public_address import certificate_names
 from core.installation import Installation
+from ringstack.cli.cloud import self_signed
+from ringstack.cli.cloud.ports import free_port
+from ringstack.cli.cloud.public_address import certificate_names
 from tests.support.doc_page import run_page
 from tests.support.prometheus import Prometheus, program, promtool
 from tests.support.running_cloud import RunningCloud

@@ -17,11 +17,11 @@ import openstack
 import pytest
 from msgspec.structs import replace
 
-from cli.cloud import compute_prerequisites
-from cli.guest import image as guest_image
-from cli.main import find_system_tools
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
+from ringstack.cli.cloud import compute_prerequisites
+from ringstack.cli.guest import image as guest_image
+from ringstack.cli.main import find_system_tools
 from ringstack.dashboard.pages.documentation import published_files
 from tests.support import debian_image, packages, tool_install
 from tests.support.packages import SplitCloud, as_user, chroot_command, in_root, s3_client

@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from cli.cloud.guest_checks import guest_findings
 from computed.agent import libvirt_driver
 from computed.agent.domain_xml import guest_user, parse_xml, serialize_xml
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.contract import RUNNING, SUSPENDED, VNC, Domain, HostProblems
 from core.errors import Unavailable
+from ringstack.cli.cloud.guest_checks import guest_findings
 from tests.contract.hypervisors import LIBVIRTD, SERVER, Exports, libvirt_hypervisor
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 # Every cloud runs these packages, so they are inputs of every suite.
-COMMON = """core/ cli/ ringstack/apid/ authd/ ringstack/noded/ ring/ objectd/ store/ proxy/
+COMMON = """core/ ringstack/cli/ ringstack/apid/ authd/ ringstack/noded/ ring/ objectd/ store/ proxy/
     pyproject.toml requirements/runtime.txt requirements/dev.txt"""
 COMPUTE = "volume/ blockd/ imaged/ networkd/ computed/"
 SERVICES = f"""{COMPUTE} ringstack/services/load_balancer/ ringstack/services/key_manager/ ringstack/services/ec2/ ringstack/services/managed_guests/ ringstack/services/database/ ringstack/services/spark/ ringstack/services/baremetal/ ringstack/services/orchestration/

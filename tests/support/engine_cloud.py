@@ -17,14 +17,14 @@ from typing import Any, TypeVar
 
 from rich.console import Console
 
-from cli.api_client import Body, OpenStack
-from cli.cloud import compute_prerequisites, default_resources
-from cli.guest import engine_image
-from cli.main import find_system_tools
-from cli.services.image import publish_engine, service_project_id
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
 from networkd.agent.netns import call_in_namespace, command_in_namespace
+from ringstack.cli.api_client import Body, OpenStack
+from ringstack.cli.cloud import compute_prerequisites, default_resources
+from ringstack.cli.guest import engine_image
+from ringstack.cli.main import find_system_tools
+from ringstack.cli.services.image import publish_engine, service_project_id
 from tests.support import load_clock, tool_install
 from tests.support.namespace_guest import connect_port
 from tests.support.namespace_host import GUESTS_DIRECTORY, running_pid

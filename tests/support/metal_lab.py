@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from cli.api_client import Body
-from cli.cloud import compute_prerequisites, default_resources
-from cli.main import find_system_tools
+from ringstack.cli.api_client import Body
+from ringstack.cli.cloud import compute_prerequisites, default_resources
+from ringstack.cli.main import find_system_tools
 from ringstack.services.baremetal import tables
 from tests.support import tool_install
 from tests.support.engine_cloud import EngineCloud, until

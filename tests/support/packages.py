@@ -14,8 +14,8 @@ from typing import Any
 
 import boto3
 
-from cli.cloud.ports import free_port
 from core.installation import AGENTS_SUFFIX
+from ringstack.cli.cloud.ports import free_port
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud
 
@@ -101,12 +101,12 @@ class SplitCloud(RunningCloud):
             path.mkdir(mode=0o700)
             os.chown(path, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
         self.agents_data.mkdir(mode=0o755)
-        arguments = ("-m", "cli.supervisor", "--agents", "--data", str(self.agents_data))
+        arguments = ("-m", "ringstack.cli.supervisor", "--agents", "--data", str(self.agents_data))
         self.agent_supervisor = subprocess.Popen([self._python, *arguments], cwd="/")
 
     def command(self, *arguments: str, check: bool = True) -> str:
         """Run `ringstack ... --data DIR` as the unprivileged user, and return its output."""
-        program = ("env", f"HOME={self._home}", self._python, "-m", "cli.main")
+        program = ("env", f"HOME={self._home}", self._python, "-m", "ringstack.cli.main")
         result = subprocess.run(
             [*as_user(UNPRIVILEGED_ID), *program, *arguments, "--data", str(self.data)],
             capture_output=True,

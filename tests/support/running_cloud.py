@@ -16,8 +16,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 
-from cli.settings.file import SettingsFile
 from core.installation import Installation
+from ringstack.cli.settings.file import SettingsFile
 from tests.support import load_clock, preloaded
 
 BIN = Path(sys.executable).parent

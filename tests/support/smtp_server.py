@@ -12,8 +12,8 @@ from typing import Any, Literal
 
 from aiosmtpd.smtp import SMTP, AuthResult
 
-from cli.cloud.self_signed import ensure_certificate
 from core.settings.smtp import SmtpSettings
+from ringstack.cli.cloud.self_signed import ensure_certificate
 
 USER, PASSWORD = "alarms", "planted-mail-password"
 

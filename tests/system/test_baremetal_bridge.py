@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.api_client import OpenStack
-from cli.baremetal import emulators, lab_resources
-from cli.baremetal.machines import Lab, Machine, Model
+from ringstack.cli.api_client import OpenStack
+from ringstack.cli.baremetal import emulators, lab_resources
+from ringstack.cli.baremetal.machines import Lab, Machine, Model
 from tests.support import tool_install
 from tests.support.metal_lab import metal_lab
 

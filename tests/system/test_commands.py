@@ -17,9 +17,9 @@ import psutil
 import pytest
 import requests
 
-from cli.api_client import OpenStack
-from cli.cloud.default_resources import ensure_flavors, is_seeded
 from core.installation import Installation
+from ringstack.cli.api_client import OpenStack
+from ringstack.cli.cloud.default_resources import ensure_flavors, is_seeded
 from tests.support import load_clock
 from tests.support.running_cloud import BIN, RunningCloud, kill, wait_for_exit
 from tests.system.swift import Swift

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.cloud import compute_prerequisites
-from cli.guest import image as guest_image
-from cli.main import find_system_tools
+from ringstack.cli.cloud import compute_prerequisites
+from ringstack.cli.guest import image as guest_image
+from ringstack.cli.main import find_system_tools
 from ringstack.services.ec2.mapping.ids import INSTANCE
 from tests.api.sdk_clients import aws_client
 from tests.support import tool_install

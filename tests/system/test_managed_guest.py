@@ -13,9 +13,9 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from cli.guest import engine_image
-from cli.main import find_system_tools
 from networkd.agent.netns import call_in_namespace
+from ringstack.cli.guest import engine_image
+from ringstack.cli.main import find_system_tools
 from ringstack.services.managed_guests.contract import (
     ENGINE_PROPERTY,
     GATEWAY_ADDRESS,

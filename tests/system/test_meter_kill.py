@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from cli.api_client import OpenStack
 from core.errors import Unavailable
 from core.installation import Installation
 from core.real import RealEnv
+from ringstack.cli.api_client import OpenStack
 from ringstack.services.telemetry.contract import Incoming
 from ringstack.services.telemetry.daemon_measures import DaemonMeasures
 from ringstack.services.telemetry.store.points import RingPoints

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from cli.api_client import OpenStack
-from cli.api_client import poll_until as appears
-from cli.cluster.node import servers_on
 from core.auth import keyring
 from core.installation import Installation
+from ringstack.cli.api_client import OpenStack
+from ringstack.cli.api_client import poll_until as appears
+from ringstack.cli.cluster.node import servers_on
 from sim.commands.check_plane import run_module
 from tests.support.running_cloud import RunningCloud
 from tests.system.nodes import (

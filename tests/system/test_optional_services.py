@@ -11,10 +11,10 @@ from urllib.error import HTTPError
 
 import pytest
 
-from cli.cloud.apply_settings import apply_settings, resolve
-from cli.cloud.ports import free_port
 from core.installation import Installation
 from ringstack.apid.services import OPTIONAL, SERVICES
+from ringstack.cli.cloud.apply_settings import apply_settings, resolve
+from ringstack.cli.cloud.ports import free_port
 from tests.support.running_cloud import BIN, RunningCloud
 from tests.system.admin_client import Admin
 

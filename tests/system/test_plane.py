@@ -14,7 +14,7 @@ MINUTES = os.environ.get("RINGSTACK_PLANE_MINUTES", "10")
 
 
 def run_plane_check(*options: str) -> None:
-    command = [sys.executable, "-m", "cli.main", "check", "plane", *options]
+    command = [sys.executable, "-m", "ringstack.cli.main", "check", "plane", *options]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
     assert result.stdout.endswith("verdict: valid\n")

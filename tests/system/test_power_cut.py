@@ -12,11 +12,11 @@ from pathlib import Path
 import openstack
 import pytest
 
-from cli.cloud import compute_prerequisites
-from cli.guest import image as guest_image
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
 from networkd.agent.dnsmasq import ROOT
+from ringstack.cli.cloud import compute_prerequisites
+from ringstack.cli.guest import image as guest_image
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
 from tests.system.cloud_files import credentials

@@ -14,9 +14,9 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError, ReadTimeoutError
 
-from cli.cluster.rebalance import query_cluster
 from core.installation import Installation
 from core.rpc.queue_wire import ACCOUNT
+from ringstack.cli.cluster.rebalance import query_cluster
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.object_client.clients import S3_PAGE_MAX, S3Client
 from core.installation import Installation
 from core.real import RealEnv
+from ringstack.cli.object_client.clients import S3_PAGE_MAX, S3Client
 from store.cluster_store import ClusterStore
 from store.concurrent import map_concurrently
 from store.connect import connect

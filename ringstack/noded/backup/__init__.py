@@ -1,1 +1,1 @@
-"""Creation, storage and scheduling of backup archives. `cli.backup` restores them."""
+"""Creation, storage and scheduling of backup archives. `ringstack.cli.backup` restores them."""

@@ -8,8 +8,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cli.cloud.self_signed import ensure_certificate
-from cli.ha.status import format_status, with_survey
 from core.clock_skew import skews_s
 from core.installation import Config, Installation
 from core.node_health import NO_QUORUM, health_problem, record_clock_skew
@@ -24,6 +22,8 @@ from ringstack.apid.operate.effects import (
 )
 from ringstack.apid.operate.node_comparison import compare_nodes
 from ringstack.apid.operate.survey import Survey
+from ringstack.cli.cloud.self_signed import ensure_certificate
+from ringstack.cli.ha.status import format_status, with_survey
 from ringstack.noded.database_cluster.verdict import PRIMARY, ControllerHealth, assess
 from ringstack.noded.node_report import NodeReport
 from tests.model import rings

@@ -11,7 +11,6 @@ from pathlib import Path
 import msgspec
 import yaml
 
-from cli.cluster.rebalance import describe
 from core.api.route import PUBLIC
 from objectd.wire import DeviceStatus
 from ring.draft import Draft
@@ -22,6 +21,7 @@ from ringstack.apid.operate.replication import RebalanceMonitor
 from ringstack.apid.operate.ring_report import Moving, disks_of, report
 from ringstack.apid.operate.slow_requests import find_request, slowest
 from ringstack.apid.operate.ttl_cache import TtlCache
+from ringstack.cli.cluster.rebalance import describe
 from store.rebalance.measure import PlacementState
 from store.record import ObjectName
 from store.repair.plan import DeviceSummary

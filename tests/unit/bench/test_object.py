@@ -9,8 +9,8 @@ from bench.command import CHOICES, PEER_NAMES, bench
 from bench.object import OPERATIONS, SIZES, rotated
 from bench.peer_s3 import PEERS
 from bench.target import target_of_endpoint
-from cli.main import main
-from cli.object_client.connection import Failed
+from ringstack.cli.main import main
+from ringstack.cli.object_client.connection import Failed
 
 
 @pytest.mark.parametrize(

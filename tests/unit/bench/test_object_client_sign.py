@@ -9,8 +9,8 @@ from botocore.credentials import Credentials
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from cli.object_client.sign import EMPTY_SHA256, Signer
 from core.auth.sigv4 import canonical_query, encode_path
+from ringstack.cli.object_client.sign import EMPTY_SHA256, Signer
 
 HOST = "127.0.0.1:8080"
 TEXT = st.text(st.characters(exclude_categories=["Cs", "Cc"]), min_size=1, max_size=30)

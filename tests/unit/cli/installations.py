@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
-from cli.cloud.init_data_dir import REGION, install
-from cli.cloud.ports import free_port
 from core.installation import Installation
+from ringstack.cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
+from ringstack.cli.cloud.init_data_dir import REGION, install
+from ringstack.cli.cloud.ports import free_port
 
 
 def install_cloud(data: Path, *devices: str, region: str = REGION) -> Installation:

@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cli import options, packaged
-from cli.main import main
-from cli.services.volume_attachment import LocalAttachment, mount_point
-from cli.supervisor.agent_directory import AgentDirectory
-from cli.supervisor.main import specs_of
 from computed.agent.api_client import check_server_ids
 from computed.contract import DesiredHostState, DesiredServer
 from core.errors import Corrupt, Refused, Unavailable
 from core.installation import Installation
+from ringstack.cli import options, packaged
+from ringstack.cli.main import main
+from ringstack.cli.services.volume_attachment import LocalAttachment, mount_point
+from ringstack.cli.supervisor.agent_directory import AgentDirectory
+from ringstack.cli.supervisor.main import specs_of
 from tests.unit.cli.installations import install_cloud
 
 USER_ID = 65_534

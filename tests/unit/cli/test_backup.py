@@ -19,14 +19,6 @@ import pyrage
 import pytest
 from click.testing import CliRunner, Result
 
-from cli.backup import restore
-from cli.backup.adopt import write_image
-from cli.cloud.backup_notices import check_backup_directory
-from cli.cloud.init_data_dir import check_never_ran, install
-from cli.cloud.up import start
-from cli.fsck.offline import lock_device
-from cli.main import main
-from cli.settings.file import SettingsFile
 from core.auth import keyring
 from core.backup_status import (
     LOCAL_DIRECTORY,
@@ -45,6 +37,14 @@ from core.sql.database import Database
 from objectd.identity import DeviceIdentity, write_identity
 from ringstack.apid import schema_gate
 from ringstack.apid.operate.backup_checks import check_backups
+from ringstack.cli.backup import restore
+from ringstack.cli.backup.adopt import write_image
+from ringstack.cli.cloud.backup_notices import check_backup_directory
+from ringstack.cli.cloud.init_data_dir import check_never_ran, install
+from ringstack.cli.cloud.up import start
+from ringstack.cli.fsck.offline import lock_device
+from ringstack.cli.main import main
+from ringstack.cli.settings.file import SettingsFile
 from ringstack.noded.backup import archive, recovery_key
 from ringstack.noded.backup.create import create_local_archive
 from ringstack.noded.backup.job import back_up

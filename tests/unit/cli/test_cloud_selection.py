@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cli import locate_data_dir
-from cli.cloud.systemd import install_all, uninstall_all, unit_text, warnings
-from cli.main import main
 from core.errors import Conflict, Refused
+from ringstack.cli import locate_data_dir
+from ringstack.cli.cloud.systemd import install_all, uninstall_all, unit_text, warnings
+from ringstack.cli.main import main
 from tests.support.running_cloud import RunningCloud
 
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cli.cloud import data_dir_record
-from cli.main import main
 from core.errors import Conflict
 from core.installation import Installation
+from ringstack.cli.cloud import data_dir_record
+from ringstack.cli.main import main
 
 
 @pytest.fixture

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from cli.cloud.init_data_dir import install
-from cli.cloud.ports import free_port
-from cli.demo.objects import run_guest_demo
 from core.errors import Unavailable
 from core.installation import Installation
+from ringstack.cli.cloud.init_data_dir import install
+from ringstack.cli.cloud.ports import free_port
+from ringstack.cli.demo.objects import run_guest_demo
 
 
 def test_guest_demo_failure_keeps_cloud_running_with_stay(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.demo.stack import PSEUDO_PARAMETERS, format_graph, template
+from ringstack.cli.demo.stack import PSEUDO_PARAMETERS, format_graph, template
 from ringstack.services.orchestration.resources.registry import resolve_resource
 from ringstack.services.orchestration.template.definition import ResolvedTemplate, StackDefinition
 

@@ -9,7 +9,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from cli.cloud.doctor import check_haproxy, check_ipxe
 from objectd import wire
 from ring.build import build
 from ringstack.apid.operate.health_checks import (
@@ -19,6 +18,7 @@ from ringstack.apid.operate.health_checks import (
     network_findings,
     process_finding,
 )
+from ringstack.cli.cloud.doctor import check_haproxy, check_ipxe
 from tests.model import rings
 
 

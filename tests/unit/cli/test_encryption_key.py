@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cli.cloud.init_data_dir import install
-from cli.main import main
 from core.auth import keyring
 from core.installation import Installation
 from core.real import RealEnv
+from ringstack.cli.cloud.init_data_dir import install
+from ringstack.cli.main import main
 
 
 @pytest.fixture

@@ -10,10 +10,10 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-from cli.cloud.env import variables
-from cli.cloud.init_data_dir import install
-from cli.main import main
 from core.installation import Installation
+from ringstack.cli.cloud.env import variables
+from ringstack.cli.cloud.init_data_dir import install
+from ringstack.cli.main import main
 
 
 @pytest.fixture

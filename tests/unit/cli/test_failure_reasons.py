@@ -11,10 +11,10 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from cli.demo.server import ServerDemo
-from cli.main import LazyGroup
 from core.errors import Unavailable, describe
 from core.http.client import Client
+from ringstack.cli.demo.server import ServerDemo
+from ringstack.cli.main import LazyGroup
 
 
 @pytest.mark.parametrize(

@@ -11,9 +11,6 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cli.fsck import offline
-from cli.fsck.command import fsck
-from cli.fsck.findings import KINDS, Report
 from core.installation import Installation
 from core.real import RealDisk, RealEnv
 from objectd import maintenance_wire, wire
@@ -28,6 +25,9 @@ from objectd.main import open_device
 from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer
 from ring.store import RingStore
+from ringstack.cli.fsck import offline
+from ringstack.cli.fsck.command import fsck
+from ringstack.cli.fsck.findings import KINDS, Report
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 from store.record import ObjectName

@@ -7,11 +7,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from cli.cloud.floating_ips import missing_bridges
-from cli.cloud.public_address import certificate_names, is_served_directly
-from cli.ha.keepalived import check_node, parse_address, render
 from core.errors import Refused
 from core.installation import Config
+from ringstack.cli.cloud.floating_ips import missing_bridges
+from ringstack.cli.cloud.public_address import certificate_names, is_served_directly
+from ringstack.cli.ha.keepalived import check_node, parse_address, render
 
 CONFIG = Config(
     *("cloud", "0.0.0.0", 8081, 5001, "region", (), 1, "b"),

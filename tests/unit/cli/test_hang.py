@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from cli.supervisor import hang_detection
-from cli.supervisor.daemon import Daemon, DaemonSpec, thread_states
 from core.installation import Installation
 from core.runtime.daemon import send_heartbeats
 from core.runtime.parent_death import ALIVE_FD
+from ringstack.cli.supervisor import hang_detection
+from ringstack.cli.supervisor.daemon import Daemon, DaemonSpec, thread_states
 
 
 @pytest.mark.parametrize(

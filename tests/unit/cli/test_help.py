@@ -6,8 +6,8 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from cli.examples import EXAMPLE_ARGUMENTS
-from cli.main import COMMANDS, SECTIONS, main
+from ringstack.cli.examples import EXAMPLE_ARGUMENTS
+from ringstack.cli.main import COMMANDS, SECTIONS, main
 
 
 def load_command(path: str) -> click.Command:

@@ -10,13 +10,13 @@ from unittest.mock import AsyncMock
 import msgspec
 import pytest
 
-from cli.api_client import OpenStack
-from cli.cluster.host_drain import Drain, DrainOptions, Outcome, find_host, undrain_host
 from core.errors import NotFound
 from core.http.client import Reply
 from core.rpc import service_wire
 from core.rpc.service_server import request_of
 from networkd.port_migration import PortMigration
+from ringstack.cli.api_client import OpenStack
+from ringstack.cli.cluster.host_drain import Drain, DrainOptions, Outcome, find_host, undrain_host
 from tests.support.compute_harness import NETWORK, ComputeHarness
 from tests.support.identity_harness import reply_of
 

@@ -12,7 +12,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.console import Console
 
-from cli.services.image import format_of, parse_property, resolve_source
 from core.errors import Refused, RingstackError
 from imaged.simplestreams import (
     Disk,
@@ -22,6 +21,7 @@ from imaged.simplestreams import (
     product_files,
     root_of,
 )
+from ringstack.cli.services.image import format_of, parse_property, resolve_source
 from tests.support import disk_images
 from tests.support.web_server import WebServer
 

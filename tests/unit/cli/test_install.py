@@ -14,14 +14,14 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from authd.app import is_single_node
-from cli.cloud.init_data_dir import REGION, device_paths, node_name, policies_for
-from cli.cloud.ports import free_port
-from cli.cloud.up import check_same_devices, split_devices, wait_until_settled
-from cli.main import main
 from core.errors import Conflict, Refused
 from core.installation import IDENTITY, Installation, public_addresses
 from ring.device import Device
 from ring.store import RingStore, local_devices
+from ringstack.cli.cloud.init_data_dir import REGION, device_paths, node_name, policies_for
+from ringstack.cli.cloud.ports import free_port
+from ringstack.cli.cloud.up import check_same_devices, split_devices, wait_until_settled
+from ringstack.cli.main import main
 from tests.unit.cli.installations import apply_options, check_running, install_cloud
 from tests.unit.noded.cluster import add_node, create_primary
 
@@ -249,7 +249,14 @@ def test_start_or_stop_in_progress_is_waited_for(tmp_path: Path) -> None:
     """A supervisor that is stopping does not count as a running cloud."""
     installation = install_cloud(tmp_path / "cloud", "1")
     assert installation.settled()
-    command = [sys.executable, "-c", "input()", "cli.supervisor", "--data", str(installation.data)]
+    command = [
+        sys.executable,
+        "-c",
+        "input()",
+        "ringstack.cli.supervisor",
+        "--data",
+        str(installation.data),
+    ]
     with subprocess.Popen(command, stdin=subprocess.PIPE) as process:
         installation.pid_file.write_text(f"{process.pid}\n")
         while installation.supervisor_pid() is None:

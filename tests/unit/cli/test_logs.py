@@ -11,15 +11,15 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from cli.audit import AUDITED, ONLY_WITH_FLAG
-from cli.cloud.logs import LogSet, log_paths
-from cli.main import main
 from core.auth import keyring
 from core.installation import Config, Installation
 from core.observability import log_files
 from core.observability.log import format_time
 from core.real import RealEnv
 from core.settings.log import LogSettings
+from ringstack.cli.audit import AUDITED, ONLY_WITH_FLAG
+from ringstack.cli.cloud.logs import LogSet, log_paths
+from ringstack.cli.main import main
 
 START_US = 1_700_000_000_000_000  # 2023-11-14T22:13:20Z
 ADMINISTRATIVE_GROUPS = ("backup", "config", "encryption-key", "nat", "node", "ring", "token-key")

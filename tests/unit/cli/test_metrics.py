@@ -5,15 +5,15 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cli.cloud import metrics_port
-from cli.cloud.metrics import scrape_job
-from cli.cloud.metrics_port import check_metrics_address, open_metrics_listener
-from cli.cloud.ports import free_port
-from cli.listener import listener_at
 from core.auth.metrics_token import current_token
 from core.errors import Conflict, Refused
 from core.installation import Config, Installation, Secrets
 from core.settings.metrics import MetricsSettings
+from ringstack.cli.cloud import metrics_port
+from ringstack.cli.cloud.metrics import scrape_job
+from ringstack.cli.cloud.metrics_port import check_metrics_address, open_metrics_listener
+from ringstack.cli.cloud.ports import free_port
+from ringstack.cli.listener import listener_at
 
 HOST = "127.0.0.1"
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.cloud.nat import egress_advice
+from ringstack.cli.cloud.nat import egress_advice
 
 PUBLIC = {"provider:physical_network": "public"}
 CIDR = "172.24.4.0/24"

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from cli.cloud.init_data_dir import new_secrets
 from core.auth.random_secret import random_secret
+from ringstack.cli.cloud.init_data_dir import new_secrets
 
 
 def test_no_secret_starts_with_a_dash() -> None:

@@ -10,18 +10,18 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from cli.cloud import self_signed
-from cli.cloud.apply_settings import apply_settings, resolve
-from cli.cloud.certificate_bundle import bundle_path
-from cli.cloud.env import local_variables, variables
-from cli.cloud.init_data_dir import install
-from cli.cloud.public_address import public_options
-from cli.cloud.up import option_values
-from cli.main import main
-from cli.settings.public_url import normalize_url
 from core.errors import Refused
 from core.http.server_certificate import tls_context
 from core.installation import Installation, public_addresses
+from ringstack.cli.cloud import self_signed
+from ringstack.cli.cloud.apply_settings import apply_settings, resolve
+from ringstack.cli.cloud.certificate_bundle import bundle_path
+from ringstack.cli.cloud.env import local_variables, variables
+from ringstack.cli.cloud.init_data_dir import install
+from ringstack.cli.cloud.public_address import public_options
+from ringstack.cli.cloud.up import option_values
+from ringstack.cli.main import main
+from ringstack.cli.settings.public_url import normalize_url
 
 
 @pytest.fixture

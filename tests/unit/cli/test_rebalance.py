@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import dataclasses
 
-from cli.cluster.rebalance import show_health
 from objectd.maintenance_wire import PiecesRow
 from ring.build import build, build_all
 from ringstack.apid.operate.cluster_state import ClusterState, bytes_of_moves, health
+from ringstack.cli.cluster.rebalance import show_health
 from store.rebalance.measure import measure
 from store.repair.plan import DeviceSummary
 from tests.model import rings

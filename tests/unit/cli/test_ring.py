@@ -7,14 +7,14 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-from cli.cluster.ring import parse_policy
-from cli.main import main
 from core.errors import Refused
 from core.installation import IDENTITY
 from ring.build import next_epoch
 from ring.epoch import Epoch
 from ring.goal import Goal, Throttle
 from ring.store import RingStore
+from ringstack.cli.cluster.ring import parse_policy
+from ringstack.cli.main import main
 from tests.unit.noded.cluster import add_node, create_primary
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cli.cluster import sweep
-from cli.main import main
 from core.installation import Installation
+from ringstack.cli.cluster import sweep
+from ringstack.cli.main import main
 from tests.support.local_cluster import LocalCluster
 
 

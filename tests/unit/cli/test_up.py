@@ -14,10 +14,6 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from cli.cloud import desired_config
-from cli.cloud.ports import EPHEMERAL_PORT_RANGE, free_port
-from cli.cloud.up import start
-from cli.main import main
 from core.auth import keyring
 from core.errors import Conflict, Refused, Unavailable
 from core.installation import IDENTITY, Installation
@@ -26,6 +22,10 @@ from ring.file import encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore, local_devices
 from ringstack.apid.operate import ring_change
+from ringstack.cli.cloud import desired_config
+from ringstack.cli.cloud.ports import EPHEMERAL_PORT_RANGE, free_port
+from ringstack.cli.cloud.up import start
+from ringstack.cli.main import main
 from ringstack.noded import device_cluster_record
 from ringstack.noded.primary import membership_of
 from tests.support.small_disk import fill, small_disk
@@ -100,7 +100,7 @@ def test_moved_primary_node_is_listed_at_its_new_address(tmp_path: Path) -> None
 
 KILLED_AT_WRITE_SCRIPT = """
 import itertools, json, os, pathlib, sys
-from cli.cloud.apply_settings import Installation, apply_settings, resolve
+from ringstack.cli.cloud.apply_settings import Installation, apply_settings, resolve
 writes = itertools.count()
 def die(event, _):
     if event == "os.rename" and next(writes) == int(sys.argv[2]):

@@ -17,17 +17,17 @@ from alembic import command
 from click.testing import CliRunner
 
 import imaged.migrations
-from cli.main import main
-from cli.upgrade import first_start
-from cli.upgrade.first_start import upgrade_node
-from cli.upgrade.rollback import PREVIOUS_KEYS, roll_back
-from cli.upgrade.safety import essential_nodes
 from core.data_format import DATA_FORMAT, SHARED_FORMAT_MAX
 from core.errors import Conflict, Refused, Unavailable
 from core.format_record import FORMATS, installed_release, read_formats, write_formats
 from core.installation import CONFIG, Installation
 from core.shared_format import FormatState, Release
 from core.sql.migration import config_of
+from ringstack.cli.main import main
+from ringstack.cli.upgrade import first_start
+from ringstack.cli.upgrade.first_start import upgrade_node
+from ringstack.cli.upgrade.rollback import PREVIOUS_KEYS, roll_back
+from ringstack.cli.upgrade.safety import essential_nodes
 from ringstack.noded import primary
 from ringstack.services.telemetry import migrations as telemetry_migrations
 from tests.support.databases import open_database

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from cli.services.usage import parse_month, row_of, write_csv
 from core.errors import Refused
+from ringstack.cli.services.usage import parse_month, row_of, write_csv
 from ringstack.services.telemetry.accounting.focus import focus_row
 
 ITEM: dict[str, Any] = {

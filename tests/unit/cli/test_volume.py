@@ -12,10 +12,15 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cli.cloud.init_data_dir import install
-from cli.main import main
-from cli.services.volume import ensure_attachment
-from cli.services.volume_attachment import (
+from core.auth import keyring
+from core.installation import Installation
+from core.real import RealEnv
+from core.rpc.link import FrameServer
+from core.rpc.service_server import ServiceCalls
+from ringstack.cli.cloud.init_data_dir import install
+from ringstack.cli.main import main
+from ringstack.cli.services.volume import ensure_attachment
+from ringstack.cli.services.volume_attachment import (
     LocalAttachment,
     client_of,
     devices_of,
@@ -25,11 +30,6 @@ from cli.services.volume_attachment import (
     loop_devices_of,
     save_attachment,
 )
-from core.auth import keyring
-from core.installation import Installation
-from core.real import RealEnv
-from core.rpc.link import FrameServer
-from core.rpc.service_server import ServiceCalls
 from tests.support.block_harness import BlockStorageHarness
 
 

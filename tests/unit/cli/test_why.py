@@ -6,7 +6,7 @@ from pathlib import Path
 
 from click.testing import CliRunner
 
-from cli.cluster.why import why
+from ringstack.cli.cluster.why import why
 
 
 def test_why_request_explains_a_rejected_request(tmp_path: Path) -> None:

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from cli.supervisor.main import lock
 from core import reserved_space
 from core.installation import Installation
 from core.limits import MIB
 from core.real import RealDisk
 from core.reserved_space import Ballast
+from ringstack.cli.supervisor.main import lock
 from tests.support.small_disk import fill, free_bytes, small_disk
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,6 @@ import msgspec
 import pytest
 import xxhash
 
-from cli.upgrade.rollback import PREVIOUS_KEYS
 from core.checksummed_json import with_sum, without_sum
 from core.data_format import DATA_FORMAT, FIRST_SHARED_FORMAT, SHARED_FORMAT_MAX
 from core.errors import Corrupt, Refused
@@ -21,6 +20,7 @@ from objectd.identity import DeviceIdentity, read_identity
 from objectd.main import check_identity
 from ringstack.apid.schema_revisions import known_revisions
 from ringstack.apid.services import SCHEMA_OWNERS, SERVICES
+from ringstack.cli.upgrade.rollback import PREVIOUS_KEYS
 from tests.unit.noded.cluster import create_primary
 
 DEVICE = DeviceIdentity(3, "d3", "installation", 10, 7)

@@ -13,9 +13,9 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import asdict, replace
 
-from cli.main import main
 from core.errors import Refused
 from core.settings.smtp import SmtpSettings
+from ringstack.cli.main import main
 from ringstack.services.telemetry.mailer import HOUR_US, Mail, Mailer
 from tests.support.alarm_definitions import metric_alarm
 from tests.support.smtp_server import PASSWORD, SmtpServer

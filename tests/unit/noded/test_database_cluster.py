@@ -16,12 +16,12 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from sqlalchemy.engine import make_url
 
-from cli.supervisor.main import control_plane_specs
 from core.errors import Conflict, Forbidden, Refused
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.membership import Member
 from core.rpc.mtls import Trust
+from ringstack.cli.supervisor.main import control_plane_specs
 from ringstack.noded import wire
 from ringstack.noded.database_cluster import (
     certificates,

@@ -10,13 +10,6 @@ import msgspec
 import pytest
 from cryptography import x509
 
-from cli.cloud.apply_settings import apply_settings, resolve
-from cli.cloud.certificate_bundle import bundle_path
-from cli.cloud.desired_config import desired_config
-from cli.cloud.public_address import certificate_names, refresh_self_signed_certificate
-from cli.cloud.self_signed import ensure_certificate
-from cli.settings.schema import SETTINGS, Values
-from cli.settings.shared import refresh_file
 from core.errors import Conflict, Refused
 from core.format_record import read_formats, write_formats
 from core.installation import Installation
@@ -25,6 +18,13 @@ from core.rpc.frame import Frame
 from core.rpc.mtls import Trust
 from core.settings.shared import NODE_SETTINGS
 from ringstack.apid.operate.shared_settings_checks import check_shared_settings
+from ringstack.cli.cloud.apply_settings import apply_settings, resolve
+from ringstack.cli.cloud.certificate_bundle import bundle_path
+from ringstack.cli.cloud.desired_config import desired_config
+from ringstack.cli.cloud.public_address import certificate_names, refresh_self_signed_certificate
+from ringstack.cli.cloud.self_signed import ensure_certificate
+from ringstack.cli.settings.schema import SETTINGS, Values
+from ringstack.cli.settings.shared import refresh_file
 from ringstack.noded import primary, wire
 from ringstack.noded.cluster_state.settings import joining
 from ringstack.noded.cluster_state.settings.primary_rows import PrimaryRows
@@ -48,8 +48,8 @@ Nodes = tuple[Installation, Installation]
 def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Nodes:
     """Two members with default settings that have never synchronized, as after an upgrade."""
     monkeypatch.setattr("os.fsync", lambda _: None)
-    monkeypatch.setattr("cli.cloud.apply_settings.check_machine", lambda *_: None)
-    monkeypatch.setattr("cli.cloud.apply_settings.apply_new_address", lambda _: None)
+    monkeypatch.setattr("ringstack.cli.cloud.apply_settings.check_machine", lambda *_: None)
+    monkeypatch.setattr("ringstack.cli.cloud.apply_settings.apply_new_address", lambda _: None)
     alpha = create_primary(tmp_path / "alpha")
 
     async def call(_: PrimaryRows, operation: int, request: object) -> bytes:

@@ -12,13 +12,6 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from cli.cloud.apply_settings import resolve
-from cli.cloud.desired_config import desired_config
-from cli.cloud.self_signed import ensure_certificate
-from cli.cloud.shared_settings import share_password
-from cli.settings.file import SettingsFile
-from cli.settings.schema import Values
-from cli.settings.shared import refresh_file
 from core.errors import Refused, Unavailable
 from core.format_record import write_formats
 from core.installation import Config, Installation, Secrets
@@ -26,6 +19,13 @@ from core.shared_format import FormatState
 from core.sql.database import Connection, Database
 from core.sql.schema_upgrade import migrate
 from ringstack.apid.operate.shared_settings_checks import check_shared_settings
+from ringstack.cli.cloud.apply_settings import resolve
+from ringstack.cli.cloud.desired_config import desired_config
+from ringstack.cli.cloud.self_signed import ensure_certificate
+from ringstack.cli.cloud.shared_settings import share_password
+from ringstack.cli.settings.file import SettingsFile
+from ringstack.cli.settings.schema import Values
+from ringstack.cli.settings.shared import refresh_file
 from ringstack.noded.cluster_state import documents
 from ringstack.noded.cluster_state.migrations import SCHEMA
 from ringstack.noded.cluster_state.settings import state

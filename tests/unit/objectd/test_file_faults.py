@@ -11,7 +11,6 @@ from unittest import mock
 import lmdb
 import pytest
 
-from cli.cloud.init_data_dir import install
 from core.checksummed_json import with_sum
 from core.errors import Corrupt
 from core.installation import Installation
@@ -24,6 +23,7 @@ from objectd.index.memory import MemoryIndex
 from objectd.readonly import ReadOnlyDisk
 from objectd.rollback_marker import RollbackMarker
 from ring.store import RingStore, local_devices
+from ringstack.cli.cloud.init_data_dir import install
 from tests.support.failing import failing
 from tests.unit.objectd.node import IDENTITY
 

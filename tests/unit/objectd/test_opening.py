@@ -10,7 +10,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cli.cloud.init_data_dir import install
 from core.errors import Conflict, Corrupt
 from core.installation import Installation
 from core.real import RealDisk, RealEnv
@@ -23,6 +22,7 @@ from objectd.state import DeviceState, read_state, save_state
 from ring.build import build, build_all
 from ring.draft import Draft
 from ring.store import RingStore, local_devices
+from ringstack.cli.cloud.init_data_dir import install
 from tests.model import rings
 from tests.support.small_disk import fill, small_disk
 from tests.support.virtual_time import World, run

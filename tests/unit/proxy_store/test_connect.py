@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from cli.cloud.init_data_dir import install
 from core.installation import Installation
 from core.real import RealEnv
 from ring.epoch import Epoch
 from ring.store import RingStore
+from ringstack.cli.cloud.init_data_dir import install
 from store.connect import connect
 from tests.support.failing import failing
 

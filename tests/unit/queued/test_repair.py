@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from cli.services.queue import describe
 from core.errors import Corrupt, NotFound, Unavailable
 from core.observability.metric_catalog import DAMAGED_DATA
 from core.rpc.queue_damage import Loss, Problem
 from core.rpc.queue_logs import result_of
 from ringstack.apid.operate.damage_checks import queue_finding
+from ringstack.cli.services.queue import describe
 from ringstack.services.queues import usage
 from ringstack.services.queues.engine import messages, queues, subscriptions
 from ringstack.services.queues.engine.messages import Outgoing

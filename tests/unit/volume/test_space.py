@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from cli.fsck.checker import Checker
 from core.errors import NotFound
 from core.real import RealEnv
+from ringstack.cli.fsck.checker import Checker
 from store.record import ListQuery
 from store.repair.throttle import Throttle
 from store.sweep.orphans import OrphanSweep

@@ -1,0 +1,262 @@
+"""Entry point of the `ringstack` command. Subcommands are imported lazily to keep startup fast."""
+
+from __future__ import annotations
+
+import errno
+import importlib
+import os
+import shutil
+import signal
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+
+from core.errors import Refused, RingstackError, describe
+from ringstack.cli import packaged
+from ringstack.cli.audit import add_audit
+from ringstack.cli.examples import add_examples, example_epilog
+
+COMMANDS = {
+    "up": ("ringstack.cli.cloud.up", "Start a cloud on this machine, creating it on first use."),
+    "down": ("ringstack.cli.cloud.down", "Stop the cloud."),
+    "status": ("ringstack.cli.cloud.status", "Show processes, ports and memory usage."),
+    "config": ("ringstack.cli.cloud.config", "Show, check and change the settings."),
+    "env": (
+        "ringstack.cli.cloud.env",
+        "Print credentials for the openstack, aws and swift clients.",
+    ),
+    "console": (
+        "ringstack.cli.cloud.console",
+        "Print a single-use login link for the web console.",
+    ),
+    "password": ("ringstack.cli.cloud.password", "Reset the administrator password."),
+    "token-key": ("ringstack.cli.services.token_keys", "List and rotate token encryption keys."),
+    "encryption-key": (
+        "ringstack.cli.services.encryption_keys",
+        "Manage master keys for object encryption.",
+    ),
+    "logs": ("ringstack.cli.cloud.logs", "Show the logs of the daemons, or the audit log."),
+    "doctor": ("ringstack.cli.cloud.doctor", "Check this machine and the running cloud."),
+    "metrics": (
+        "ringstack.cli.cloud.metrics",
+        "Show metrics, and configure Prometheus to scrape them.",
+    ),
+    "backup": ("ringstack.cli.backup.command", "Back up and restore the database and the keys."),
+    "demo": (
+        "ringstack.cli.demo.objects",
+        "Upload a directory, kill a storage node, read all data back.",
+    ),
+    "upgrade": (
+        "ringstack.cli.upgrade.command",
+        "Show the progress of an upgrade, or prepare a rollback.",
+    ),
+    "node": ("ringstack.cli.cluster.node", "Add, list, drain, repair and remove cluster nodes."),
+    "ring": (
+        "ringstack.cli.cluster.ring",
+        "Manage storage devices, data placement and rebalancing.",
+    ),
+    "ha": ("ringstack.cli.ha.command", "Keep the APIs running when any one node fails."),
+    "nat": ("ringstack.cli.cloud.nat", "Enable or disable outbound NAT for guests."),
+    "image": (
+        "ringstack.cli.services.image",
+        "Import images, or build images for databases and Spark.",
+    ),
+    "volume": (
+        "ringstack.cli.services.volume",
+        "Attach volumes to this machine, or export them over NBD.",
+    ),
+    "spark": (
+        "ringstack.cli.services.spark",
+        "Run a PySpark file as a job, and follow its output.",
+    ),
+    "queue": (
+        "ringstack.cli.services.queue",
+        "Repair the damaged log of a project's queues and topics.",
+    ),
+    "database": (
+        "ringstack.cli.services.database",
+        "Branch a database, or print its connection string.",
+    ),
+    "baremetal": (
+        "ringstack.cli.baremetal.command",
+        "Build the deploy ramdisk, or run a bare-metal lab.",
+    ),
+    "fsck": ("ringstack.cli.fsck.command", "Check that every object is complete (read-only)."),
+    "sweep": (
+        "ringstack.cli.cluster.sweep",
+        "Run garbage collection on tombstones and unreferenced blobs.",
+    ),
+    "scrub": ("ringstack.cli.cluster.scrub", "Verify all stored data and repair corrupt records."),
+    "meter": ("ringstack.cli.services.meter", "Show and verify metering, and test alarm e-mail."),
+    "usage": ("ringstack.cli.services.usage", "Report monthly resource usage and cost by project."),
+    "why": ("ringstack.cli.cluster.why", "Explain object placement, scheduling and authorization."),
+    "check": (
+        "sim.commands.check",
+        "Run consistency checks and fault-injection tests.",
+    ),
+    "sim": (
+        "sim.commands.simulate",
+        "Run deterministic simulations of storage or the control plane.",
+    ),
+    "bench": ("bench.command", "Run load benchmarks."),
+}
+
+SECTIONS = {
+    "Cloud": (
+        "up",
+        "down",
+        "status",
+        "config",
+        "env",
+        "console",
+        "password",
+        "logs",
+        "doctor",
+        "metrics",
+        "demo",
+    ),
+    "Cluster and storage": (
+        "node",
+        "ring",
+        "ha",
+        "backup",
+        "upgrade",
+        "fsck",
+        "scrub",
+        "sweep",
+        "why",
+    ),
+    "Services": (
+        "image",
+        "volume",
+        "spark",
+        "queue",
+        "database",
+        "baremetal",
+        "nat",
+        "encryption-key",
+        "token-key",
+        "meter",
+        "usage",
+    ),
+    "Developer tools": ("check", "sim", "bench"),
+}
+
+SYSTEM_TOOLS = ("/usr/local/sbin", "/usr/sbin", "/sbin")
+
+
+def find_system_tools() -> None:
+    """Add the sbin directories to the PATH of this process and its children.
+
+    This is needed after `su`, which keeps the unprivileged user's PATH.
+    """
+    directories = os.environ.get("PATH", os.defpath).split(":")
+    os.environ["PATH"] = ":".join(dict.fromkeys((*directories, *SYSTEM_TOOLS)))
+
+
+class RootRequired(Refused):
+    """Error raised when root owns the files and daemons of the cloud in `data`."""
+
+    def __init__(self, reason: str, data: Path) -> None:
+        super().__init__("OfRoot", f"{reason} {data}: run this command with `sudo`")
+        self.data = data
+
+
+def reexec_as_root(arguments: list[str], data: Path) -> None:
+    """Re-execute this command under `sudo`, or return if `sudo` is not installed."""
+    from ringstack.cli.locate_data_dir import DATA_DIR_VARIABLE
+    from ringstack.cli.settings.schema import SETTINGS
+
+    if sudo := shutil.which("sudo"):
+        click.echo("the cloud is owned by root: re-running with sudo", err=True)
+        # The PATH of sudo lacks this program, and sudo drops the variable that selects the cloud.
+        command = ["env", f"{DATA_DIR_VARIABLE}={data}", sys.executable, *arguments]
+        # Settings may be secrets, so only the names of their variables become arguments.
+        variables = (setting.variable for setting in SETTINGS.values())
+        preserved = [f"--preserve-env={name}" for name in variables if name in os.environ]
+        os.execv(sudo, ["sudo", *preserved, *command])  # noqa: S606
+
+
+class LazyGroup(click.Group):
+    """A command group that imports each subcommand on demand."""
+
+    def __call__(self) -> Any:
+        """Run as the main program, passing the original arguments as the context's `obj`."""
+        return self.main(obj=sys.orig_argv[1:])
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        """Return the command names in their typical order of use."""
+        del ctx
+        return list(COMMANDS)
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Import one command."""
+        del ctx
+        if cmd_name not in COMMANDS:
+            return None
+        module = importlib.import_module(COMMANDS[cmd_name][0])
+        command: click.Command = getattr(module, cmd_name.replace("-", "_"))
+        add_examples(command, cmd_name)
+        add_audit(command, cmd_name)
+        return command
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands by section without importing them."""
+        del ctx
+        width = max(map(len, COMMANDS))
+        for title, names in SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), COMMANDS[name][1]) for name in names])
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run a subcommand, and report expected errors as one line with exit code 1."""
+        try:
+            return super().invoke(ctx)
+        except RingstackError as error:
+            if isinstance(error, RootRequired) and ctx.obj:
+                reexec_as_root(ctx.obj, error.data)
+            raise click.ClickException(error.message) from error
+        except PermissionError as error:
+            if not os.geteuid():
+                raise
+            path_prefix = f"{error.filename}: " if error.filename else ""
+            advice = (
+                f"the command runs as the user {packaged.USER}, which needs access to the path"
+                if packaged.is_service_user()
+                else "if root runs or created the cloud, use `sudo ringstack "
+                f"{ctx.invoked_subcommand} …`"
+            )
+            raise click.ClickException(f"{path_prefix}{error.strerror}; {advice}") from error
+        except OSError as error:  # For example, a full or read-only disk, or a missing path.
+            if error.errno in {errno.ENOSPC, errno.EDQUOT} and not error.filename:
+                raise click.ClickException(
+                    f"{error.strerror}: free some disk space first"
+                ) from error
+            if isinstance(error, TimeoutError):
+                text = f"`ringstack {ctx.invoked_subcommand}` failed: {describe(error)}"
+                raise click.ClickException(text) from error
+            if not error.filename:
+                raise
+            raise click.ClickException(f"{error.filename}: {error.strerror}") from error
+
+
+@click.group(cls=LazyGroup, epilog=example_epilog("up --detach"))
+@click.version_option(package_name="ringstack")
+def main() -> None:
+    """Ringstack: a small private cloud with S3, Swift and OpenStack-compatible APIs.
+
+    To manage buckets, servers and users, use `aws` or `openstack` with the credentials from
+    `ringstack env`.
+    """
+    # Otherwise numpy starts one thread per CPU, each spinning for 0.1 s, in this process and every
+    # daemon.
+    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+    find_system_tools()
+    # Exit normally on SIGTERM, so that the command's child processes are also stopped.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+
+
+if __name__ == "__main__":
+    main()
