@@ -401,7 +401,7 @@ class Installation:
     def separate_agents(self) -> Installation | None:
         """Return the agents' data directory if root runs them separately, or else None.
 
-        See `ringstack.cli.supervisor.agents`.
+        See `ringstack.supervisor.agents`.
         """
         directory = Path(f"{self.data}{AGENTS_SUFFIX}")
         is_separate = directory.is_dir() and not directory.lstat().st_uid
@@ -413,7 +413,7 @@ class Installation:
             pid = int(self.pid_file.read_text())
         except (FileNotFoundError, ValueError):
             return None
-        return pid if self.process_runs(pid, "ringstack.cli.supervisor") else None
+        return pid if self.process_runs(pid, "ringstack.supervisor") else None
 
     def settled(self) -> bool:
         """Return True unless a supervisor is currently starting or stopping."""

@@ -64,7 +64,7 @@ def canonical_data_dir(data: Path) -> Path:
     try:
         process = Path(f"/proc/{int(installation.pid_file.read_text())}")
         argv = (process / "cmdline").read_bytes().split(b"\0")
-        module_index = argv.index(b"ringstack.cli.supervisor")
+        module_index = argv.index(b"ringstack.supervisor")
         running_path = Path(os.fsdecode(argv[argv.index(b"--data", module_index) + 1]))
         if process.stat().st_uid != installation.pid_file.stat().st_uid:
             # Another user's process has reused the PID, so its arguments are untrusted.

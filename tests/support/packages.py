@@ -101,7 +101,7 @@ class SplitCloud(RunningCloud):
             path.mkdir(mode=0o700)
             os.chown(path, UNPRIVILEGED_ID, UNPRIVILEGED_ID)
         self.agents_data.mkdir(mode=0o755)
-        arguments = ("-m", "ringstack.cli.supervisor", "--agents", "--data", str(self.agents_data))
+        arguments = ("-m", "ringstack.supervisor", "--agents", "--data", str(self.agents_data))
         self.agent_supervisor = subprocess.Popen([self._python, *arguments], cwd="/")
 
     def command(self, *arguments: str, check: bool = True) -> str:

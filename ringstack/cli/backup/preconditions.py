@@ -28,7 +28,7 @@ def check_stopped(installation: Installation) -> None:
         with contextlib.suppress(OSError):
             command = (process / "cmdline").read_bytes()
             arguments = command.split(b"\0")
-            if b"ringstack.cli.supervisor" in arguments and data in arguments:
+            if b"ringstack.supervisor" in arguments and data in arguments:
                 raise Conflict(
                     "Running",
                     f"the cloud in {installation.data} is running as process {process.name}: "

@@ -29,7 +29,7 @@ from ringstack.cli.cloud.compute_prerequisites import missing_reason
 from ringstack.cli.guest.image import install_tools
 from ringstack.cli.main import RootRequired
 from ringstack.cli.options import data_option, json_option
-from ringstack.cli.supervisor.daemon import LAB_DIRECTORY
+from ringstack.supervisor.daemon import LAB_DIRECTORY
 
 T = TypeVar("T")
 MACHINES_MAX = 16

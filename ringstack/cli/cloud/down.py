@@ -54,7 +54,7 @@ def clean_up_leftovers(installation: Installation) -> None:
         Unavailable: Some guests or networks could not be stopped.
     """
     from ringstack.cli.cloud.up import wait_for_leftovers
-    from ringstack.cli.supervisor.main import clean_up_after
+    from ringstack.supervisor.main import clean_up_after
 
     click.echo("stopping the remaining servers and networks; servers have one minute to shut down")
     wait_for_leftovers(installation)
@@ -76,7 +76,7 @@ def stop(installation: Installation, pid: int) -> None:
     # Without guests, the notice about servers does not apply.
     notice_done = not runs_guests(installation.config().without)
     # Wait for the process to exit, so that the disk can be unmounted.
-    while installation.process_runs(pid, "ringstack.cli.supervisor"):
+    while installation.process_runs(pid, "ringstack.supervisor"):
         elapsed_s = time.monotonic() - started
         if elapsed_s > PROGRESS_NOTICE_S and not notice_done:
             click.echo("still stopping; servers have a minute to shut down")

@@ -348,7 +348,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
         arguments += ["--with-parent", str(os.getpid())]
     with log_path.open("ab") as log_file:
         process = subprocess.Popen(
-            [sys.executable, "-m", "ringstack.cli.supervisor", *arguments],
+            [sys.executable, "-m", "ringstack.supervisor", *arguments],
             stdin=subprocess.DEVNULL,
             stdout=log_file,
             stderr=log_file,

@@ -109,7 +109,7 @@ def plan_upgrade(installation: Installation, database: str = "") -> Plan:
 @contextlib.contextmanager
 def node_lock(installation: Installation) -> Iterator[None]:
     """Keep the node from starting during the block. Raises Conflict if it is running."""
-    from ringstack.cli.supervisor.main import take_lock
+    from ringstack.supervisor.main import take_lock
 
     installation.run.mkdir(exist_ok=True, mode=0o700)
     descriptor = take_lock(installation)

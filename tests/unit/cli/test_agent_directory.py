@@ -17,8 +17,8 @@ from core.installation import Installation
 from ringstack.cli import options, packaged
 from ringstack.cli.main import main
 from ringstack.cli.services.volume_attachment import LocalAttachment, mount_point
-from ringstack.cli.supervisor.agent_directory import AgentDirectory
-from ringstack.cli.supervisor.main import specs_of
+from ringstack.supervisor.agent_directory import AgentDirectory
+from ringstack.supervisor.main import specs_of
 from tests.unit.cli.installations import install_cloud
 
 USER_ID = 65_534

@@ -14,8 +14,8 @@ import pytest
 from core.installation import Installation
 from core.runtime.daemon import send_heartbeats
 from core.runtime.parent_death import ALIVE_FD
-from ringstack.cli.supervisor import hang_detection
-from ringstack.cli.supervisor.daemon import Daemon, DaemonSpec, thread_states
+from ringstack.supervisor import hang_detection
+from ringstack.supervisor.daemon import Daemon, DaemonSpec, thread_states
 
 
 @pytest.mark.parametrize(

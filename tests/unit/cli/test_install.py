@@ -253,7 +253,7 @@ def test_start_or_stop_in_progress_is_waited_for(tmp_path: Path) -> None:
         sys.executable,
         "-c",
         "input()",
-        "ringstack.cli.supervisor",
+        "ringstack.supervisor",
         "--data",
         str(installation.data),
     ]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringstack.cli.supervisor.backoff import DELAYS_S, STABLE_S, after_exit
+from ringstack.supervisor.backoff import DELAYS_S, STABLE_S, after_exit
 
 
 def test_first_restart_is_immediate_and_later_ones_back_off() -> None:

@@ -26,8 +26,8 @@ from ringstack.apid.operate.processes import helper_processes, processes, pss_by
 from ringstack.cli.cloud.init_data_dir import install
 from ringstack.cli.cloud.up import log_tail
 from ringstack.cli.main import main
-from ringstack.cli.supervisor.daemon import DaemonSpec
-from ringstack.cli.supervisor.main import Supervisor
+from ringstack.supervisor.daemon import DaemonSpec
+from ringstack.supervisor.main import Supervisor
 from tests.unit.cli.installations import install_cloud
 
 
@@ -99,7 +99,7 @@ def test_down_waits_for_the_last_process_to_exit(tmp_path: Path) -> None:
     arguments = [
         "-c",
         SLOW_EXIT_SCRIPT,
-        "ringstack.cli.supervisor",
+        "ringstack.supervisor",
         str(tmp_path),
         str(installation.pid_file),
     ]
@@ -164,7 +164,7 @@ def test_running_cloud_is_found_through_any_path_to_it(tmp_path: Path) -> None:
     installation = Installation(tmp_path / "cloud")
     installation.run.mkdir(parents=True)
     (tmp_path / "link").symlink_to(installation.data)
-    arguments = ("ringstack.cli.supervisor", "--data", str(installation.data))
+    arguments = ("ringstack.supervisor", "--data", str(installation.data))
     with fake_process(
         "python", *arguments, code=f"lock = open('{installation.run}/lock', 'w')"
     ) as pid:
@@ -191,9 +191,7 @@ def test_helper_process_is_listed_once(tmp_path: Path) -> None:
 
 def test_in_memory_hosts_require_the_supervisors_user(tmp_path: Path) -> None:
     installation = install_cloud(tmp_path / "cloud", "1")
-    with fake_process(
-        "python", "ringstack.cli.supervisor", "--data", str(installation.data)
-    ) as pid:
+    with fake_process("python", "ringstack.supervisor", "--data", str(installation.data)) as pid:
         installation.pid_file.write_text(f"{pid}\n")
         check_permissions(installation, os.geteuid())
         with pytest.raises(Refused, match="sudo"):

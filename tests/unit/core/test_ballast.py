@@ -13,7 +13,7 @@ from core.installation import Installation
 from core.limits import MIB
 from core.real import RealDisk
 from core.reserved_space import Ballast
-from ringstack.cli.supervisor.main import lock
+from ringstack.supervisor.main import lock
 from tests.support.small_disk import fill, free_bytes, small_disk
 
 pytestmark = pytest.mark.slow

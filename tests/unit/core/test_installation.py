@@ -74,9 +74,9 @@ def test_pid_is_accepted_only_for_this_clouds_supervisor(installation: Installat
     """After a restart, a stale PID file may name another cloud's supervisor."""
     script = "import sys; sys.stdin.read()"
     for arguments, is_supervisor in (
-        (["ringstack.cli.supervisor", "--data", str(installation.data)], True),
-        (["ringstack.cli.supervisor", "--data", "/somewhere/else"], False),
-        (["ringstack.cli.supervisor", "--data", str(installation.data) + "2"], False),
+        (["ringstack.supervisor", "--data", str(installation.data)], True),
+        (["ringstack.supervisor", "--data", "/somewhere/else"], False),
+        (["ringstack.supervisor", "--data", str(installation.data) + "2"], False),
         (["other", "--data", str(installation.data)], False),
     ):
         command = [sys.executable, "-c", script, *arguments]

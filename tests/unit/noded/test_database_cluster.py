@@ -21,7 +21,6 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.membership import Member
 from core.rpc.mtls import Trust
-from ringstack.cli.supervisor.main import control_plane_specs
 from ringstack.noded import wire
 from ringstack.noded.database_cluster import (
     certificates,
@@ -44,6 +43,7 @@ from ringstack.noded.database_cluster.layout import (
 from ringstack.noded.database_cluster.messages import Configure, CreateKeys, StepRequest, Vacate
 from ringstack.noded.database_cluster.server import DatabaseServer
 from ringstack.noded.database_cluster.verdict import PRIMARY, STANDBY, ControllerHealth, assess
+from ringstack.supervisor.main import control_plane_specs
 from tests.unit.noded.cluster import add_node, create_primary
 
 SEAT = Seat("0123456789abcdef", is_founder=True)

@@ -1,6 +1,6 @@
 """The supervisor, which starts, restarts and stops all daemons of this machine.
 
-Run it as `python -m ringstack.cli.supervisor --data DIR`. SIGTERM stops all daemons. The module imports
+Run it as `python -m ringstack.supervisor --data DIR`. SIGTERM stops all daemons. The module imports
 little, because the process lives as long as the cloud runs.
 
 Storage daemons start first, and proxies start when those are ready. Shutdown uses the reverse
@@ -42,9 +42,9 @@ from ringstack.cli.cloud import compute_prerequisites
 from ringstack.cli.cloud.metrics_port import open_metrics_listener
 from ringstack.cli.listener import listener_at, unix_listener_at
 from ringstack.cli.ownership import restore_owner
-from ringstack.cli.supervisor import hang_detection
-from ringstack.cli.supervisor.backoff import after_exit
-from ringstack.cli.supervisor.daemon import Daemon, DaemonSpec
+from ringstack.supervisor import hang_detection
+from ringstack.supervisor.backoff import after_exit
+from ringstack.supervisor.daemon import Daemon, DaemonSpec
 
 log = logging.getLogger("ringstack.supervisor")
 BALLAST_INTERVAL_S = 2.0
@@ -116,7 +116,7 @@ class Supervisor:
             for daemon in self._on_demand:
                 self._spawn(self._start_on_demand(daemon))
             if config.cluster_listen is not None:
-                from ringstack.cli.supervisor import shared_settings
+                from ringstack.supervisor import shared_settings
 
                 self._spawn(shared_settings.follow(self._installation, self.daemons, config))
                 self._spawn(self._follow_settings())
@@ -220,7 +220,7 @@ class Supervisor:
 
     async def _follow_settings(self) -> None:
         """Start, stop and restart the `RELOADED` daemons as `ringstack ha` changes the node."""
-        from ringstack.cli.supervisor.database_daemons import settings_stamp
+        from ringstack.supervisor.database_daemons import settings_stamp
 
         applied, reported = None, ""
         while True:
@@ -383,8 +383,8 @@ def control_plane_specs(installation: Installation) -> list[DaemonSpec]:
     config, data = installation.config(), str(installation.data)
     specs, runs_apis = [], locate_identity_service(installation, config).here
     if config.cluster_listen is not None:
-        from ringstack.cli.supervisor.database_daemons import database_specs
         from ringstack.noded.database_cluster.api_pause import is_paused
+        from ringstack.supervisor.database_daemons import database_specs
 
         specs += database_specs(installation, config)
         runs_apis &= not is_paused(installation)

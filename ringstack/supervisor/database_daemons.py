@@ -7,10 +7,10 @@ import contextlib
 from core.errors import Corrupt
 from core.installation import CONFIG, Config, Installation
 from core.rpc.mtls import MEMBERSHIP_FILE, Trust
-from ringstack.cli.supervisor.daemon import DaemonSpec
 from ringstack.noded.database_cluster.api_pause import is_paused
 from ringstack.noded.database_cluster.layout import ETCD, HAPROXY, PATRONI, controllers_of
 from ringstack.noded.database_cluster.record import is_managed, read_record, record_path
+from ringstack.supervisor.daemon import DaemonSpec
 
 STOP_TIMEOUT_S = 40.0  # Allows for a switchover, or for PostgreSQL's shutdown checkpoint.
 

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from core.errors import Conflict, Refused, RingstackError, describe
 from core.installation import CONFIG, Config, Installation, public_addresses
 from core.settings.shared import DAEMONS_BY_FIELD
-from ringstack.cli.supervisor.daemon import Daemon
 from ringstack.noded.cluster_state.settings.items import SETTING_PREFIX, setting_values
+from ringstack.supervisor.daemon import Daemon
 
 log = logging.getLogger("ringstack.supervisor")
 

@@ -1,11 +1,11 @@
 """The agent supervisor, which runs only the network and compute agents, as root.
 
-Run it as `python -m ringstack.cli.supervisor --agents --data DATA.agents`. An unprivileged user runs the
+Run it as `python -m ringstack.supervisor --agents --data DATA.agents`. An unprivileged user runs the
 other daemons in `DATA`. SIGTERM shuts the guests down and removes their networks. SIGHUP restarts
 this process and the agents, and guests keep running.
 
 The agents use `DATA.agents` as their data directory, so root never writes where the unprivileged
-user can plant a file or a link. `ringstack.cli.supervisor.agent_directory` maintains that directory.
+user can plant a file or a link. `ringstack.supervisor.agent_directory` maintains that directory.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from core.installation import Installation
 from core.observability import log as logs
 from ringstack.apid.services import runs_guests
 from ringstack.cli.cloud import compute_prerequisites
-from ringstack.cli.supervisor.agent_directory import AgentDirectory
-from ringstack.cli.supervisor.main import Supervisor, agent_specs, lock
+from ringstack.supervisor.agent_directory import AgentDirectory
+from ringstack.supervisor.main import Supervisor, agent_specs, lock
 
 log = logging.getLogger("ringstack.supervisor")
 

@@ -23,7 +23,7 @@ from core.runtime.daemon_log import LOG_FILE
 from core.runtime.daemon_state import WAITING, DaemonState
 from core.runtime.parent_death import ALIVE_FD, LISTEN_FD, PARENT
 from ringstack.apid.services import COMPUTE
-from ringstack.cli.supervisor import hang_detection
+from ringstack.supervisor import hang_detection
 
 log = logging.getLogger("ringstack.supervisor")
 
