@@ -83,7 +83,7 @@ COMMANDS = {
         "ringstack.cli.baremetal.command",
         "Build the deploy ramdisk, or run a bare-metal lab.",
     ),
-    "fsck": ("ringstack.cli.fsck.command", "Check that every object is complete (read-only)."),
+    "fsck": ("ringstack.cli.cluster.fsck", "Check that every object is complete (read-only)."),
     "sweep": (
         "ringstack.cli.cluster.sweep",
         "Run garbage collection on tombstones and unreferenced blobs.",

@@ -22,9 +22,9 @@ from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer
 from objectd.state import followed_ring
 from ring.epoch import account_range_id
-from ringstack.cli.fsck.findings import Report
-from ringstack.cli.fsck.offline import identity_in, lock_device, open_read_only
-from ringstack.cli.fsck.scratch_index import MemoryBudget
+from ringstack.fsck.findings import Report
+from ringstack.fsck.offline import identity_in, lock_device, open_read_only
+from ringstack.fsck.scratch_index import MemoryBudget
 from ringstack.noded.backup.destinations import ACCOUNT, CONTAINER
 from store import names
 from store.blobs import Blobs

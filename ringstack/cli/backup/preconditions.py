@@ -13,7 +13,7 @@ from core.installation import IDENTITY, Installation
 from core.real import RealEnv
 from ring.store import local_devices
 from ringstack.apid.operate.nodes import node_statuses
-from ringstack.cli.fsck.offline import identity_in
+from ringstack.fsck.offline import identity_in
 from ringstack.noded.primary import membership_of
 
 

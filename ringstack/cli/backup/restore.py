@@ -30,8 +30,8 @@ from core.real import RealEnv, make_directory, sync_directory, write_durably
 from ring.store import local_devices
 from ringstack.cli.backup import preconditions, without_ha
 from ringstack.cli.database_snapshot import cancel_operations, has_tables, import_snapshot
-from ringstack.cli.fsck.offline import lock_device
 from ringstack.cli.settings.file import SettingsFile
+from ringstack.fsck.offline import lock_device
 from ringstack.noded import device_cluster_record
 from ringstack.noded.backup import archive
 from ringstack.noded.backup.archive import Manifest

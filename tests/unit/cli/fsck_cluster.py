@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from objectd.device import Device
-from ringstack.cli.fsck.checker import Checker
-from ringstack.cli.fsck.findings import Report
+from ringstack.fsck.checker import Checker
+from ringstack.fsck.findings import Report
 from store.cluster_store import ClusterStore
 from store.record import ObjectName
 from tests.support.local_cluster import LocalCluster

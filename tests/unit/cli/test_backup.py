@@ -42,9 +42,9 @@ from ringstack.cli.backup.adopt import write_image
 from ringstack.cli.cloud.backup_notices import check_backup_directory
 from ringstack.cli.cloud.init_data_dir import check_never_ran, install
 from ringstack.cli.cloud.up import start
-from ringstack.cli.fsck.offline import lock_device
 from ringstack.cli.main import main
 from ringstack.cli.settings.file import SettingsFile
+from ringstack.fsck.offline import lock_device
 from ringstack.noded.backup import archive, recovery_key
 from ringstack.noded.backup.create import create_local_archive
 from ringstack.noded.backup.job import back_up

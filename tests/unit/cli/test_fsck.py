@@ -25,9 +25,9 @@ from objectd.main import open_device
 from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer
 from ring.store import RingStore
-from ringstack.cli.fsck import offline
-from ringstack.cli.fsck.command import fsck
-from ringstack.cli.fsck.findings import KINDS, Report
+from ringstack.cli.cluster.fsck import fsck
+from ringstack.fsck import offline
+from ringstack.fsck.findings import KINDS, Report
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 from store.record import ObjectName

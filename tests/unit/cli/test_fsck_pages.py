@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from ringstack.cli.fsck import checker, page_check
-from ringstack.cli.fsck.ledger import Ledger
-from ringstack.cli.fsck.survey import Survey
+from ringstack.fsck import checker, page_check
+from ringstack.fsck.ledger import Ledger
+from ringstack.fsck.survey import Survey
 from store import names
 from store.record import VERSIONS, ListQuery, ObjectName
 from tests.support.local_cluster import LocalCluster

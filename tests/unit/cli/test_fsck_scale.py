@@ -14,11 +14,11 @@ from objectd import wire
 from objectd.index import rows
 from objectd.maintenance.verify import verify_device
 from objectd.maintenance_wire import BlobRow
-from ringstack.cli.fsck import scratch_index
-from ringstack.cli.fsck.findings import FINDINGS_PER_KIND_MAX
-from ringstack.cli.fsck.ledger import Ledger
-from ringstack.cli.fsck.scratch_index import MemoryBudget, ScratchIndex
-from ringstack.cli.fsck.survey import PAGE_SIZE
+from ringstack.fsck import scratch_index
+from ringstack.fsck.findings import FINDINGS_PER_KIND_MAX
+from ringstack.fsck.ledger import Ledger
+from ringstack.fsck.scratch_index import MemoryBudget, ScratchIndex
+from ringstack.fsck.survey import PAGE_SIZE
 from store import names
 from store.record import Extent, ObjectName, ObjectRecord
 from store.register_types import NewRecord
@@ -73,8 +73,8 @@ def test_disagreements_are_found_across_pages(tmp_path: Path) -> None:
 def test_disagreements_beyond_the_sample_are_counted_but_not_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ringstack.cli.fsck.replica_check.SAMPLE_SIZE", 5)
-    monkeypatch.setattr("ringstack.cli.fsck.replica_check.ATTEMPTS", 1)
+    monkeypatch.setattr("ringstack.fsck.replica_check.SAMPLE_SIZE", 5)
+    monkeypatch.setattr("ringstack.fsck.replica_check.ATTEMPTS", 1)
     count = FINDINGS_PER_KIND_MAX + 10
 
     async def scenario(cluster: LocalCluster) -> None:

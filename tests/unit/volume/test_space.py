@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from core.errors import NotFound
 from core.real import RealEnv
-from ringstack.cli.fsck.checker import Checker
+from ringstack.fsck.checker import Checker
 from store.record import ListQuery
 from store.repair.throttle import Throttle
 from store.sweep.orphans import OrphanSweep

@@ -23,11 +23,11 @@ from core.installation import Installation
 from core.real import RealEnv
 from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer
-from ringstack.cli.fsck import offline
-from ringstack.cli.fsck.checker import Checker
-from ringstack.cli.fsck.findings import KINDS, Report
-from ringstack.cli.fsck.survey import Progress as ProgressCallback
 from ringstack.cli.options import data_option, json_option
+from ringstack.fsck import offline
+from ringstack.fsck.checker import Checker
+from ringstack.fsck.findings import KINDS, Report
+from ringstack.fsck.survey import Progress as ProgressCallback
 from store.cluster import Cluster
 from store.connect import connect
 

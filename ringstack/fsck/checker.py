@@ -13,14 +13,14 @@ import contextlib
 
 from core.errors import Unavailable
 from objectd import maintenance_wire, wire
-from ringstack.cli.fsck.blob_check import BlobCheck
-from ringstack.cli.fsck.deep_check import read_everything
-from ringstack.cli.fsck.findings import Report
-from ringstack.cli.fsck.ledger import Ledger
-from ringstack.cli.fsck.page_check import check_pages
-from ringstack.cli.fsck.replica_check import ReplicaCheck
-from ringstack.cli.fsck.shard_check import check_shards
-from ringstack.cli.fsck.survey import PAGE_SIZE, Progress, Survey
+from ringstack.fsck.blob_check import BlobCheck
+from ringstack.fsck.deep_check import read_everything
+from ringstack.fsck.findings import Report
+from ringstack.fsck.ledger import Ledger
+from ringstack.fsck.page_check import check_pages
+from ringstack.fsck.replica_check import ReplicaCheck
+from ringstack.fsck.shard_check import check_shards
+from ringstack.fsck.survey import PAGE_SIZE, Progress, Survey
 from store.cluster import Cluster, Target
 from store.repair.peers import call_device, call_for_body
 

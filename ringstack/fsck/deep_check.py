@@ -10,8 +10,8 @@ from core import checksum
 from core.decoding import DECODE_ERRORS
 from core.rpc.frame import Frame
 from objectd import wire
-from ringstack.cli.fsck.ledger import Ledger
-from ringstack.cli.fsck.survey import READ_CONCURRENCY, Survey, row_pages
+from ringstack.fsck.ledger import Ledger
+from ringstack.fsck.survey import READ_CONCURRENCY, Survey, row_pages
 from store.cluster import Target
 from store.concurrent import map_concurrently
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from ring.policy import Policy
-from ringstack.cli.fsck.findings import Finding
+from ringstack.fsck.findings import Finding
 from store.layout import layout_of
 
 Place = tuple[int, int]  # Device ID and piece number of a stored replica or fragment.

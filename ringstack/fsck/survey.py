@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
 from core.errors import Corrupt, RingstackError, Unavailable
 from objectd import wire
-from ringstack.cli.fsck.findings import Report
+from ringstack.fsck.findings import Report
 from store import envelope, names
 from store.cluster import Cluster, Target
 from store.cluster_store import ClusterStore

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from core.ballot import ZERO
 from objectd import wire
 from objectd.index import rows
-from ringstack.cli.fsck.findings import Finding
+from ringstack.fsck.findings import Finding
 from store.majority import Majority
 
 NAMES_SHOWN = 3

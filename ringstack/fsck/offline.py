@@ -27,8 +27,8 @@ from ring.device import Device as RingDevice
 from ring.epoch import Epoch
 from ring.local import devices_of
 from ring.store import RingStore
-from ringstack.cli.fsck.findings import Report
-from ringstack.cli.fsck.scratch_index import MemoryBudget, ScratchIndex
+from ringstack.fsck.findings import Report
+from ringstack.fsck.scratch_index import MemoryBudget, ScratchIndex
 
 # Reported as free space, so that the index being rebuilt can be committed.
 REBUILT_FREE_BYTES = 1 << 62

@@ -12,10 +12,10 @@ from collections.abc import AsyncIterator, Sequence
 from core.ballot import ZERO
 from core.errors import RingstackError
 from objectd import wire
-from ringstack.cli.fsck.findings import Report
-from ringstack.cli.fsck.ranges import LagTally, ReplicaSummary, check_statistics, disputed_names
-from ringstack.cli.fsck.shard_check import is_stale
-from ringstack.cli.fsck.survey import (
+from ringstack.fsck.findings import Report
+from ringstack.fsck.ranges import LagTally, ReplicaSummary, check_statistics, disputed_names
+from ringstack.fsck.shard_check import is_stale
+from ringstack.fsck.survey import (
     ATTEMPTS,
     READ_CONCURRENCY,
     Survey,

@@ -13,9 +13,9 @@ from core.decoding import DECODE_ERRORS
 from core.errors import RingstackError
 from objectd import wire
 from objectd.maintenance_wire import ReferencingRecord
-from ringstack.cli.fsck.ledger import Ledger
-from ringstack.cli.fsck.shard_check import containers_in, is_stale
-from ringstack.cli.fsck.survey import Survey
+from ringstack.fsck.ledger import Ledger
+from ringstack.fsck.shard_check import containers_in, is_stale
+from ringstack.fsck.survey import Survey
 from store import envelope, names
 from store.record import OBJECTS, VERSIONS, ObjectRecord, PageRef
 

@@ -14,12 +14,12 @@ from core.errors import Corrupt
 from objectd import maintenance_wire, wire
 from objectd.index import rows
 from objectd.maintenance_wire import GenerationState, ReferencingRecord
-from ringstack.cli.fsck.findings import Finding, Report
-from ringstack.cli.fsck.ledger import Ledger
-from ringstack.cli.fsck.page_check import record_pages
-from ringstack.cli.fsck.pieces import MissingPieces, Place, missing_pieces
-from ringstack.cli.fsck.shard_check import is_stale
-from ringstack.cli.fsck.survey import ATTEMPTS, PAGE_SIZE, Survey, fetch_stats
+from ringstack.fsck.findings import Finding, Report
+from ringstack.fsck.ledger import Ledger
+from ringstack.fsck.page_check import record_pages
+from ringstack.fsck.pieces import MissingPieces, Place, missing_pieces
+from ringstack.fsck.shard_check import is_stale
+from ringstack.fsck.survey import ATTEMPTS, PAGE_SIZE, Survey, fetch_stats
 from store import names
 from store.cluster import Target
 from store.record import Extent

@@ -14,7 +14,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from objectd.maintenance_wire import BlobRow, ReferencingRecord
-from ringstack.cli.fsck.pieces import Place
+from ringstack.fsck.pieces import Place
 from store.record import Extent
 
 _SCHEMA = """

@@ -14,8 +14,8 @@ import msgspec
 from core.errors import RingstackError
 from objectd import wire
 from ring.epoch import account_range_id
-from ringstack.cli.fsck.ranges import NAMES_SHOWN
-from ringstack.cli.fsck.survey import READ_CONCURRENCY, Survey, fetch_stats, list_rows, row_pages
+from ringstack.fsck.ranges import NAMES_SHOWN
+from ringstack.fsck.survey import READ_CONCURRENCY, Survey, fetch_stats, list_rows, row_pages
 from store import envelope, names, shards
 from store.cluster import Target
 from store.concurrent import map_concurrently

@@ -1,1 +1,0 @@
-"""The `ringstack fsck` command, which verifies that all stored data is present."""

@@ -1,0 +1,1 @@
+"""The check that all stored data is present, in a running or a stopped cloud."""
