@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from ringstack.cli.cloud import compute_prerequisites
-from ringstack.cli.guest import image as guest_image
+from ringstack.image_builder import image as guest_image
 from tests.api.client_programs import (
     ANSIBLE_OPENSTACK_VENV,
     PROGRAMS,

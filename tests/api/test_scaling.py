@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ringstack.cli.guest import image as guest_image
+from ringstack.image_builder import image as guest_image
 from tests.api.aodh_tools import tools
 from tests.support import tempest_run
 from tests.support.running_cloud import RunningCloud

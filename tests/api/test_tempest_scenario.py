@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from ringstack.cli.guest import image as guest_image
+from ringstack.image_builder import image as guest_image
 from tests.support import tempest_run
 from tests.support.two_node_lab import TwoNodeLab, until
 

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from ringstack.cli.baremetal import emulators
-from ringstack.cli.guest import engine_image
+from ringstack.image_builder import engine_image
 from ringstack.noded.database_cluster import packages as database_packages
 from sim.chaos.network import Network, ip
 from tests.lifecycle.node import CACHE, Node
@@ -51,7 +51,7 @@ def prepare_machines() -> Path:
 
 def prepare_engine(source: Path, engine: str) -> None:
     """Cache the downloads of `ringstack image build ENGINE` for the release in a clone."""
-    program = f"from ringstack.cli.guest import engine_image; engine_image.ensure_files({engine!r}, print)"
+    program = f"from ringstack.image_builder import engine_image; engine_image.ensure_files({engine!r}, print)"
     subprocess.run([sys.executable, "-c", program], cwd=source, check=True)
 
 

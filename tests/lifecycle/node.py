@@ -14,7 +14,7 @@ from urllib.parse import unquote
 
 from core.installation import Installation
 from ringstack.cli import packaged
-from ringstack.cli.guest import image as guest_image
+from ringstack.image_builder import image as guest_image
 from ringstack.noded.database_cluster.record import read_record
 from ringstack.noded.database_cluster.seat_files import seat_directory
 from tests.lifecycle.container import TIMEOUT_S, Container

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from ringstack.cli.guest import engine_image
+from ringstack.image_builder import engine_image
 from ringstack.services.managed_guests import agent as managed_guests_agent
 from tests.support.engine_cloud import until
 

@@ -32,7 +32,7 @@ from core.runtime.netns import host_namespace, list_namespaces
 from ringstack.cli.api_client import VERSIONS
 from ringstack.cli.cloud import compute_prerequisites
 from ringstack.cli.cloud.env import variables
-from ringstack.cli.guest import image as guest_image
+from ringstack.image_builder import image as guest_image
 from ringstack.noded.shared_keys import SharedKeys
 from sim.chaos.cluster import LiveCluster
 from sim.chaos.network import Network, ip, kill, pids_in, remove_namespace, set_namespace

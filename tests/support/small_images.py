@@ -6,8 +6,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from ringstack.cli.guest import image as guest_image
-from ringstack.cli.guest.archive import archive, program
+from ringstack.image_builder import image as guest_image
+from ringstack.image_builder.archive import archive, program
 from tests.support import tool_install
 from tests.support.tool_install import run
 

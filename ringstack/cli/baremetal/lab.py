@@ -26,9 +26,9 @@ from ringstack.cli.baremetal import emulators, lab_resources
 from ringstack.cli.baremetal.machines import HARDWARE, IPMI, REDFISH, Lab, Machine, Model
 from ringstack.cli.baremetal.ramdisk import publish_ramdisk
 from ringstack.cli.cloud.compute_prerequisites import missing_reason
-from ringstack.cli.guest.image import install_tools
 from ringstack.cli.main import RootRequired
 from ringstack.cli.options import data_option, json_option
+from ringstack.image_builder.image import install_tools
 from ringstack.supervisor.daemon import LAB_DIRECTORY
 
 T = TypeVar("T")

@@ -135,7 +135,7 @@ def install(report: Callable[[str], None] = lambda _: None) -> None:
         subprocess.CalledProcessError: A command failed. The error holds its output.
         RingstackError: HAProxy could not be installed.
     """
-    from ringstack.cli.guest.image import missing_packages as missing_for_image
+    from ringstack.image_builder.image import missing_packages as missing_for_image
     from ringstack.noded.database_cluster import packages as cluster_packages
 
     missing = {*missing_packages(), *missing_tool_packages(), *missing_for_image()}

@@ -22,8 +22,8 @@ from core.installation import Installation
 from ringstack.apid.operate.processes import processes
 from ringstack.apid.services import COMPUTE
 from ringstack.cli.api_client import Body, OpenStack, poll_until
-from ringstack.cli.guest import image as guest_image
 from ringstack.cli.services.image import ImageClient
+from ringstack.image_builder import image as guest_image
 
 FLAVORS = (  # Name, vCPUs, memory in MB and disk in GB.
     ("tiny", 1, 192, 1),

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from botocore.utils import ContainerMetadataFetcher
 
-from ringstack.cli.guest import spark_files
+from ringstack.image_builder import spark_files
 from ringstack.services.managed_guests.agent import spark, spark_config, spark_logs
 from ringstack.services.managed_guests.agent.engine import Machine
 from ringstack.services.managed_guests.agent.spark_logs import Log

@@ -8,7 +8,7 @@ import struct
 
 from .spark_state import PORT_MIN, SparkDesired
 
-HOME = "/opt/spark"  # ringstack/cli/guest/spark_files.py installs these files and the user.
+HOME = "/opt/spark"  # ringstack/image_builder/spark_files.py installs these files and the user.
 USER_ID = 185
 MASTER_PORT = PORT_MIN
 DRIVER_ENVIRONMENT_PREFIX = "spark.emr-serverless.driverEnv."

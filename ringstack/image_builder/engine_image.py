@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from core.errors import Refused
-from ringstack.cli.guest import image
-from ringstack.cli.guest.archive import directory, program, text
-from ringstack.cli.guest.image import FIRST_SECTOR, HERE, MIB, SECTOR, run
+from ringstack.image_builder import image
+from ringstack.image_builder.archive import directory, program, text
+from ringstack.image_builder.image import FIRST_SECTOR, HERE, MIB, SECTOR, run
 
 Progress = Callable[[str], None]
 
@@ -205,7 +205,7 @@ def _customize(engine: str, root: Path, cache: Path, progress: Progress) -> None
         (programs / name).write_text(script)
         (programs / name).chmod(0o755)
     if engine == "spark":
-        from ringstack.cli.guest.spark_files import install_spark
+        from ringstack.image_builder.spark_files import install_spark
 
         version = install_spark(root, cache, progress)
     else:

@@ -23,7 +23,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from core.errors import Refused, failure_reason
-from ringstack.cli.guest.archive import Entry, archive, directory, link, program, text
+from ringstack.image_builder.archive import Entry, archive, directory, link, program, text
 
 HERE = Path(__file__).parent
 CACHE = Path("~/.cache/ringstack/guest")

@@ -16,9 +16,9 @@ from collections.abc import Callable, Iterable
 from pathlib import Path, PurePath
 
 from core.errors import Refused
-from ringstack.cli.guest import image
-from ringstack.cli.guest.archive import Entry, archive, directory, link, program
-from ringstack.cli.guest.image import HERE, run
+from ringstack.image_builder import image
+from ringstack.image_builder.archive import Entry, archive, directory, link, program
+from ringstack.image_builder.image import HERE, run
 
 NBDKIT = "/usr/lib/x86_64-linux-gnu/nbdkit"
 NBDKIT_PARTS = (
