@@ -39,9 +39,7 @@ GENERATED_CERTIFICATE = ("tls/own.crt", "tls/own.key")  # For HTTPS without an o
 RENAMING = "renaming"
 # Appended to the data directory's name for the directory of separately supervised agents.
 AGENTS_SUFFIX = ".agents"
-RESTORING = (
-    "restoring.json"  # Exists until a restore is complete; see `ringstack.cli.backup.restore`.
-)
+RESTORING = "restoring.json"  # Exists until a restore is complete; see `ringstack.backup.restore`.
 IDENTITY = "device.json"  # File at the root of each device.
 IDENTITY_VERSION_TABLE = "identity_version"
 NOT_FOR_DEVICES = frozenset(  # Subdirectories of the data directory that cannot hold devices.

@@ -43,7 +43,7 @@ COMMANDS = {
         "ringstack.cli.cloud.metrics",
         "Show metrics, and configure Prometheus to scrape them.",
     ),
-    "backup": ("ringstack.cli.backup.command", "Back up and restore the database and the keys."),
+    "backup": ("ringstack.cli.cluster.backup", "Back up and restore the database and the keys."),
     "demo": (
         "ringstack.cli.demo.objects",
         "Upload a directory, kill a storage node, read all data back.",

@@ -24,7 +24,7 @@ from core.installation import Installation
 from core.sql.database import Database
 from core.sql.migration import config_of
 from ringstack.cli.cloud import compute_prerequisites
-from ringstack.cli.database_snapshot import import_snapshot
+from ringstack.database_snapshot import import_snapshot
 from ringstack.image_builder import image as guest_image
 from ringstack.noded.backup.contents import state_digest
 from ringstack.noded.backup.snapshot import snapshot_postgresql

@@ -1,1 +1,1 @@
-"""Creation, storage and scheduling of backup archives. `ringstack.cli.backup` restores them."""
+"""Creation, storage and scheduling of backup archives. `ringstack.backup` restores them."""

@@ -37,8 +37,8 @@ from core.sql.database import Database
 from objectd.identity import DeviceIdentity, write_identity
 from ringstack.apid import schema_gate
 from ringstack.apid.operate.backup_checks import check_backups
-from ringstack.cli.backup import restore
-from ringstack.cli.backup.adopt import write_image
+from ringstack.backup import restore
+from ringstack.backup.adopt import write_image
 from ringstack.cli.cloud.backup_notices import check_backup_directory
 from ringstack.cli.cloud.init_data_dir import check_never_ran, install
 from ringstack.cli.cloud.up import start

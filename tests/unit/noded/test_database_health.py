@@ -8,7 +8,7 @@ import pytest
 
 from core.errors import Conflict
 from ringstack.apid.operate.ha_checks import database_findings, lease_finding
-from ringstack.cli.backup.managed_database import check_nodes, keeps_data
+from ringstack.backup.managed_database import check_nodes, keeps_data
 from ringstack.noded.cluster_state.lease import EXPIRY_US, Lease
 from ringstack.noded.database_cluster.layout import Seat
 from ringstack.noded.database_cluster.messages import NodeReport

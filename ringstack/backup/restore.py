@@ -28,9 +28,9 @@ from core.errors import Conflict, Refused
 from core.installation import CONFIG, RESTORING, Installation
 from core.real import RealEnv, make_directory, sync_directory, write_durably
 from ring.store import local_devices
-from ringstack.cli.backup import preconditions, without_ha
-from ringstack.cli.database_snapshot import cancel_operations, has_tables, import_snapshot
+from ringstack.backup import preconditions, without_ha
 from ringstack.cli.settings.file import SettingsFile
+from ringstack.database_snapshot import cancel_operations, has_tables, import_snapshot
 from ringstack.fsck.offline import lock_device
 from ringstack.noded import device_cluster_record
 from ringstack.noded.backup import archive
@@ -178,7 +178,7 @@ class Restore:
         if has_controllers(target) and not has_controllers(self._staged):
             raise _older_than_high_availability()
         if is_managed(config.database):
-            from ringstack.cli.backup.managed_database import ManagedRestore
+            from ringstack.backup.managed_database import ManagedRestore
 
             restore = ManagedRestore(target, self._report)
             asyncio.run(restore.run(self._snapshot, lambda: self._prepare_first_start(target)))

@@ -206,7 +206,7 @@ def restore(
 
     In a highly available cloud, --database-only runs on a controller while all nodes are running.
     """
-    from ringstack.cli.backup.restore import Restore, RestoreOptions, check_target
+    from ringstack.backup.restore import Restore, RestoreOptions, check_target
 
     installation = Installation(data)
     if flags["database_only"] and sum(flags.values()) > 1:
@@ -246,7 +246,7 @@ def restore(
 @click.argument("volume_id", metavar="ID")
 def adopt_volume(data: Path, volume_id: str) -> None:
     """Recover a volume that `ringstack check cloud` reports as orphaned after a restore."""
-    from ringstack.cli.backup.adopt import register_unmanaged
+    from ringstack.backup.adopt import register_unmanaged
 
     installation = Installation(data)
     config = installation.config()
@@ -265,7 +265,7 @@ def adopt_volume(data: Path, volume_id: str) -> None:
 @click.option("--output", type=OUTPUT_FILE, required=True, help="The new file.")
 def export_image(data: Path, volume_id: str, output: Path) -> None:
     """Save an image that `ringstack check cloud` reports as orphaned after a restore."""
-    from ringstack.cli.backup.adopt import open_volumes, write_image
+    from ringstack.backup.adopt import open_volumes, write_image
 
     async def export() -> None:
         async with open_volumes(installation) as volumes:
@@ -329,7 +329,7 @@ def _open_archive(
 
 
 def _find_devices(directories: Sequence[Path]) -> list[Path]:
-    from ringstack.cli.backup.device_archives import find_devices
+    from ringstack.backup.device_archives import find_devices
 
     return find_devices(directories)
 
@@ -347,7 +347,7 @@ def _locate(
     installation: Installation, directories: Sequence[Path]
 ) -> tuple[dict[str, list[str]], list[str]]:
     """Return the archive names by destination, and the destinations that failed."""
-    from ringstack.cli.backup.device_archives import open_archives
+    from ringstack.backup.device_archives import open_archives
 
     async def list_destination(kind: str) -> list[str]:
         async with open_destination(installation, kind) as destination:
@@ -372,7 +372,7 @@ def _fetch(
     installation: Installation, directories: Sequence[Path], name: str | None, scratch: Path
 ) -> Path:
     """Download an archive, by default the newest, to a file with its name in `scratch`."""
-    from ringstack.cli.backup.device_archives import open_archives
+    from ringstack.backup.device_archives import open_archives
 
     async def download_from(kind: str, path: Path) -> None:
         async with open_destination(installation, kind) as destination:

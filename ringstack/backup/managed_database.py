@@ -15,9 +15,9 @@ from pathlib import Path
 from core.errors import Conflict, Refused, Unavailable
 from core.installation import Installation
 from core.real import RealEnv
-from ringstack.cli.database_snapshot import has_tables, import_snapshot
 from ringstack.cli.ha.nodes import RESTART_S, Nodes, retry
 from ringstack.cli.ha.sqlite_move import create_database
+from ringstack.database_snapshot import has_tables, import_snapshot
 from ringstack.noded.controllers import query_status, require_signer
 from ringstack.noded.database_cluster import messages
 from ringstack.noded.database_cluster.layout import Seat
@@ -46,7 +46,7 @@ def check_nodes(reports: Mapping[str, NodeReport], controllers: Sequence[str]) -
             f"these controllers do not respond: {', '.join(silent)}. Start them with `ringstack "
             f"up`. If they are lost, pass --sqlite-on (see {GUIDE})",
         )
-    # See `ringstack.cli.backup.preconditions.check_nodes_stopped` for the positions that such a node holds.
+    # See `ringstack.backup.preconditions.check_nodes_stopped` for the positions that such a node holds.
     if serving := [name for name, report in reports.items() if report.daemons.get("apid") == ""]:
         raise Conflict(
             "NodesRunning",

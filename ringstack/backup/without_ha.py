@@ -22,7 +22,7 @@ from core.real import sync_directory
 from core.rpc.membership import Membership
 from core.rpc.mtls import AUTHORITY_KEY
 from ringstack.apid.services import CLUSTER_STATE, SCHEMA_OWNERS
-from ringstack.cli.database_snapshot import create_tables
+from ringstack.database_snapshot import create_tables
 from ringstack.noded import certificate_authority
 from ringstack.noded.backup.snapshot import SEQUENCES_TABLE, quoted, table_names
 from ringstack.noded.cluster_state.settings.state import state_path

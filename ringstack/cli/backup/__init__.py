@@ -1,1 +1,0 @@
-"""The `ringstack backup` commands, and the restore of a data directory."""
