@@ -15,9 +15,9 @@ from pathlib import Path
 from core.errors import Conflict, Refused, Unavailable
 from core.installation import Installation
 from core.real import RealEnv
-from ringstack.cli.ha.nodes import RESTART_S, Nodes, retry
-from ringstack.cli.ha.sqlite_move import create_database
 from ringstack.database_snapshot import has_tables, import_snapshot
+from ringstack.ha.nodes import RESTART_S, Nodes, retry
+from ringstack.ha.sqlite_move import create_database
 from ringstack.noded.controllers import query_status, require_signer
 from ringstack.noded.database_cluster import messages
 from ringstack.noded.database_cluster.layout import Seat

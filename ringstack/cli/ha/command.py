@@ -66,8 +66,8 @@ def enable(data: Path, controllers: str, *, install: bool) -> None:
     PostgreSQL. The APIs pause briefly, and guests and storage keep running. After an interruption,
     repeat the command.
     """
-    from ringstack.cli.ha.enable import Enabling
-    from ringstack.cli.ha.nodes import exclusive_command
+    from ringstack.ha.enable import Enabling
+    from ringstack.ha.nodes import exclusive_command
 
     installation = _cluster_node(data)
     membership = Trust(installation.identity).membership()
@@ -132,8 +132,8 @@ def replace(old: str, new: str, data: Path, *, install: bool) -> None:
     OLD may be running or lost. If OLD and NEW are the same node, its etcd and PostgreSQL files are
     deleted and copied again. After an interruption, repeat the command.
     """
-    from ringstack.cli.ha.nodes import exclusive_command
-    from ringstack.cli.ha.replace import Replacement
+    from ringstack.ha.nodes import exclusive_command
+    from ringstack.ha.replace import Replacement
 
     installation = _cluster_node(data)
     replacement = Replacement(installation, old, new)
@@ -152,7 +152,7 @@ def switchover(node: str | None, data: Path) -> None:
 
     The APIs return 503 for a few seconds.
     """
-    from ringstack.cli.ha.switchover import switch_over
+    from ringstack.ha.switchover import switch_over
 
     primary = asyncio.run(switch_over(_cluster_node(data), node or ""))
     click.echo(f"The PostgreSQL primary is on node {primary}.")

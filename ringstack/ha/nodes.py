@@ -16,7 +16,7 @@ from core.errors import Conflict, NotFound, RingstackError, Unavailable
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.membership import Member
-from ringstack.cli.ha.requirements import Inspection, skew_s
+from ringstack.ha.requirements import Inspection, skew_s
 from ringstack.noded import wire
 from ringstack.noded.database_cluster import certificates, messages
 from ringstack.noded.database_cluster.health import query_health

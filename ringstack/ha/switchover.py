@@ -6,7 +6,7 @@ import click
 
 from core.errors import Refused
 from core.installation import Installation
-from ringstack.cli.ha.nodes import RESTART_S, Nodes
+from ringstack.ha.nodes import RESTART_S, Nodes
 from ringstack.noded.database_cluster.local_member import LocalMember
 from ringstack.noded.database_cluster.record import is_managed
 

@@ -21,8 +21,8 @@ from core.installation import Installation
 from core.node_ports import node_port
 from core.real import make_directory, sync_directory
 from ringstack.apid.services import SCHEMA_OWNERS
-from ringstack.cli.ha.nodes import retry
 from ringstack.database_snapshot import decoded_rows, import_snapshot
+from ringstack.ha.nodes import retry
 from ringstack.noded.backup.snapshot import (
     SEQUENCES_TABLE,
     check_integrity,

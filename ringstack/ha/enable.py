@@ -17,9 +17,9 @@ import msgspec
 from core.backup_status import backup_directory
 from core.errors import Refused, Unavailable
 from core.installation import Installation
-from ringstack.cli.ha import requirements
-from ringstack.cli.ha.nodes import INSPECTION_S, RESTART_S, Nodes, resumable, retry
-from ringstack.cli.ha.sqlite_move import move_to_postgresql, retire_sqlite
+from ringstack.ha import requirements
+from ringstack.ha.nodes import INSPECTION_S, RESTART_S, Nodes, resumable, retry
+from ringstack.ha.sqlite_move import move_to_postgresql, retire_sqlite
 from ringstack.noded.backup.create import create_local_archive
 from ringstack.noded.cluster_state.activation import activate
 from ringstack.noded.database_cluster import certificates, messages

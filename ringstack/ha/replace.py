@@ -12,8 +12,8 @@ import click
 
 from core.errors import Refused, Unavailable
 from core.installation import Installation
-from ringstack.cli.ha import requirements
-from ringstack.cli.ha.nodes import INSPECTION_S, RESTART_S, Nodes, resumable, retry
+from ringstack.ha import requirements
+from ringstack.ha.nodes import INSPECTION_S, RESTART_S, Nodes, resumable, retry
 from ringstack.noded.cluster_state.activation import set_controllers
 from ringstack.noded.database_cluster import messages
 from ringstack.noded.database_cluster.configuration import peer_url
