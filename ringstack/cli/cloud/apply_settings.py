@@ -35,7 +35,7 @@ from ringstack.cli.settings.conversion import CONVERTED_SUFFIX, finish_conversio
 from ringstack.cli.settings.desired import OPTION, DesiredSettings, misspelled_variables
 from ringstack.cli.settings.file import SettingsFile
 from ringstack.cli.settings.schema import SETTINGS, Values
-from ringstack.cli.upgrade.first_start import upgrade_node
+from ringstack.upgrade.first_start import upgrade_node
 
 PORTS = ("object_port", "api_port")
 

@@ -52,7 +52,7 @@ from ringstack.cli.locate_data_dir import default_data
 from ringstack.cli.options import data_option, without_option
 from ringstack.cli.settings.desired import DesiredSettings
 from ringstack.cli.settings.schema import Values
-from ringstack.cli.upgrade.first_start import upgrade_node
+from ringstack.upgrade.first_start import upgrade_node
 
 START_TIMEOUT_S = 90.0
 SLOW_START_NOTICE_S = 15.0  # Seconds before `up` prints a notice that it is still starting.

@@ -1,1 +1,1 @@
-"""Upgrades and rollbacks of a node, and the `ringstack upgrade` commands."""
+"""The `ringstack upgrade` commands."""

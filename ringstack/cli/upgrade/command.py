@@ -41,7 +41,7 @@ def rollback(data: Path) -> None:
     Objects, keys and the database are unchanged, so nothing that was stored since the upgrade is
     lost. The command refuses if the node already requires a newer shared format.
     """
-    from ringstack.cli.upgrade.rollback import roll_back
+    from ringstack.upgrade.rollback import roll_back
 
     for line in roll_back(Installation(data)):
         click.echo(line)

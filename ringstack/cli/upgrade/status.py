@@ -16,8 +16,8 @@ from core.shared_format import FormatState, Release, describe_blockers
 from ring.store import RingStore
 from ringstack.apid.operate.replication import sample_cluster
 from ringstack.cli.cluster.rebalance import query_cluster
-from ringstack.cli.upgrade.safety import essential_nodes, missing_pieces, stop_blockers
 from ringstack.noded.format_agreement import query_formats
+from ringstack.upgrade.safety import essential_nodes, missing_pieces, stop_blockers
 
 
 class NodeReport(msgspec.Struct, frozen=True):

@@ -26,7 +26,7 @@ from ringstack.cli.settings import reference, schema
 from ringstack.cli.settings.conversion import TABLES_BY_OLD_FILE
 from ringstack.cli.settings.file import SettingsFile, template
 from ringstack.cli.settings.schema import SETTINGS
-from ringstack.cli.upgrade.rollback import roll_back
+from ringstack.upgrade.rollback import roll_back
 from tests.unit.cli.installations import apply_options, install_cloud
 from tests.unit.noded.cluster import add_node, create_primary
 
@@ -357,9 +357,7 @@ def test_rollback_returns_the_settings_to_the_old_files(
 ) -> None:
     """A change under the previous release survives the next upgrade, and so do the new tables."""
     # A single node would activate the new shared format, which prevents a rollback.
-    monkeypatch.setattr(
-        "ringstack.cli.upgrade.first_start._is_only_node", lambda _installation: False
-    )
+    monkeypatch.setattr("ringstack.upgrade.first_start._is_only_node", lambda _installation: False)
     cloud = install_old_cloud(tmp_path)
     apply_options(cloud)
     run(cloud, "set", "network.tunnel_mtu", "1400", "backup.keep_days", "3")

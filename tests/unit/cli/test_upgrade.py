@@ -24,12 +24,12 @@ from core.installation import CONFIG, Installation
 from core.shared_format import FormatState, Release
 from core.sql.migration import config_of
 from ringstack.cli.main import main
-from ringstack.cli.upgrade import first_start
-from ringstack.cli.upgrade.first_start import upgrade_node
-from ringstack.cli.upgrade.rollback import PREVIOUS_KEYS, roll_back
-from ringstack.cli.upgrade.safety import essential_nodes
 from ringstack.noded import primary
 from ringstack.services.telemetry import migrations as telemetry_migrations
+from ringstack.upgrade import first_start
+from ringstack.upgrade.first_start import upgrade_node
+from ringstack.upgrade.rollback import PREVIOUS_KEYS, roll_back
+from ringstack.upgrade.safety import essential_nodes
 from tests.support.databases import open_database
 from tests.support.local_cluster import ring_of
 from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, create_primary

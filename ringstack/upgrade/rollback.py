@@ -16,7 +16,7 @@ from core.format_record import FORMATS
 from core.installation import CONFIG, Installation
 from core.real import write_durably
 from ringstack.cli.settings.conversion import undo_conversion
-from ringstack.cli.upgrade.first_start import UPGRADING, node_lock, promised_format
+from ringstack.upgrade.first_start import UPGRADING, node_lock, promised_format
 
 PREVIOUS_FORMAT = 3
 PREVIOUS_KEYS = (  # The previous release rejects a `config.json` with any other key.

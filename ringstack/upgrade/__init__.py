@@ -1,0 +1,1 @@
+"""The checks and migrations of an upgrade, and the rollback of a node."""
