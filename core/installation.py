@@ -54,7 +54,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The applied settings of one machine, and the state that Ringstack maintains for it.
 
     `ringstack up` derives the settings from `ringstack.toml`, so a command that changes one must
-    also change that file (`ringstack.cli.settings.file`). Each field that holds a Struct is a table of that
+    also change that file (`ringstack.settings.file`). Each field that holds a Struct is a table of that
     file, named without the suffix `_settings`. An unknown key is an error.
 
     Attributes:

@@ -29,7 +29,6 @@ from core.installation import CONFIG, RESTORING, Installation
 from core.real import RealEnv, make_directory, sync_directory, write_durably
 from ring.store import local_devices
 from ringstack.backup import preconditions, without_ha
-from ringstack.cli.settings.file import SettingsFile
 from ringstack.database_snapshot import cancel_operations, has_tables, import_snapshot
 from ringstack.fsck.offline import lock_device
 from ringstack.noded import device_cluster_record
@@ -41,6 +40,7 @@ from ringstack.noded.backup.recovery_key import mark_shown
 from ringstack.noded.cluster_state.checkout import has_controllers
 from ringstack.noded.database_cluster.record import is_managed
 from ringstack.noded.primary import membership_of
+from ringstack.settings.file import SettingsFile
 
 Report = Callable[[str], None]
 

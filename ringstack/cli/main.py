@@ -167,7 +167,7 @@ class RootRequired(Refused):
 def reexec_as_root(arguments: list[str], data: Path) -> None:
     """Re-execute this command under `sudo`, or return if `sudo` is not installed."""
     from ringstack.cli.locate_data_dir import DATA_DIR_VARIABLE
-    from ringstack.cli.settings.schema import SETTINGS
+    from ringstack.settings.schema import SETTINGS
 
     if sudo := shutil.which("sudo"):
         click.echo("the cloud is owned by root: re-running with sudo", err=True)

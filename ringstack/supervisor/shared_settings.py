@@ -76,7 +76,7 @@ def _renew_certificate(installation: Installation) -> None:
 
 
 def _refresh_file(installation: Installation) -> None:
-    from ringstack.cli.settings.shared import refresh_file
+    from ringstack.settings.shared import refresh_file
 
     try:
         refresh_file(installation)

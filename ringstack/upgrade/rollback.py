@@ -15,7 +15,7 @@ from core.errors import Conflict, Refused
 from core.format_record import FORMATS
 from core.installation import CONFIG, Installation
 from core.real import write_durably
-from ringstack.cli.settings.conversion import undo_conversion
+from ringstack.settings.conversion import undo_conversion
 from ringstack.upgrade.first_start import UPGRADING, node_lock, promised_format
 
 PREVIOUS_FORMAT = 3

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from core.installation import Installation
-from ringstack.cli.settings.file import SettingsFile
+from ringstack.settings.file import SettingsFile
 from tests.support import load_clock, preloaded
 
 BIN = Path(sys.executable).parent

@@ -31,10 +31,10 @@ from ringstack.cli.cloud.ports import free_port
 from ringstack.cli.cloud.public_address import refresh_self_signed_certificate
 from ringstack.cli.cloud.shared_settings import save_and_publish, settings_authority
 from ringstack.cli.cluster.readdress import apply_new_address, set_cluster_address
-from ringstack.cli.settings.conversion import CONVERTED_SUFFIX, finish_conversion, read_settings
-from ringstack.cli.settings.desired import OPTION, DesiredSettings, misspelled_variables
-from ringstack.cli.settings.file import SettingsFile
-from ringstack.cli.settings.schema import SETTINGS, Values
+from ringstack.settings.conversion import CONVERTED_SUFFIX, finish_conversion, read_settings
+from ringstack.settings.desired import OPTION, DesiredSettings, misspelled_variables
+from ringstack.settings.file import SettingsFile
+from ringstack.settings.schema import SETTINGS, Values
 from ringstack.upgrade.first_start import upgrade_node
 
 PORTS = ("object_port", "api_port")

@@ -25,12 +25,12 @@ from ringstack.cli.cloud.desired_config import (
 )
 from ringstack.cli.cloud.shared_settings import save_and_publish
 from ringstack.cli.options import data_option, json_option
-from ringstack.cli.settings import file as settings_file
-from ringstack.cli.settings.conversion import applied_values
-from ringstack.cli.settings.desired import ENVIRONMENT, RETAINED, DesiredSettings
-from ringstack.cli.settings.schema import SETTINGS, Values, describe_invalid, describe_unknown
 from ringstack.noded.cluster_state.settings.items import CERTIFICATE, FEDERATION
 from ringstack.noded.cluster_state.settings.validation import check_file
+from ringstack.settings import file as settings_file
+from ringstack.settings.conversion import applied_values
+from ringstack.settings.desired import ENVIRONMENT, RETAINED, DesiredSettings
+from ringstack.settings.schema import SETTINGS, Values, describe_invalid, describe_unknown
 
 HIDDEN = "(hidden)"
 

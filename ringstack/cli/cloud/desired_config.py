@@ -27,10 +27,10 @@ from ringstack.cli.cloud.metrics_port import check_metrics_address
 from ringstack.cli.cloud.optional_services import check_services_changeable
 from ringstack.cli.cloud.ports import check_ports_free
 from ringstack.cli.cluster import readdress
-from ringstack.cli.settings.conversion import applied_values
-from ringstack.cli.settings.desired import DesiredSettings
-from ringstack.cli.settings.public_url import normalize_url
-from ringstack.cli.settings.schema import SETTINGS
+from ringstack.settings.conversion import applied_values
+from ringstack.settings.desired import DesiredSettings
+from ringstack.settings.public_url import normalize_url
+from ringstack.settings.schema import SETTINGS
 
 # Settings for the address at which clients reach the cloud.
 ADDRESS_SETTINGS = ("listen", "object_port", "api_port")

@@ -20,7 +20,7 @@ from ringstack.apid.operate.processes import processes
 from ringstack.cli.api_client import Body, OpenStack
 from ringstack.cli.cloud.apply_settings import save_edits
 from ringstack.cli.options import data_option
-from ringstack.cli.settings.desired import DesiredSettings
+from ringstack.settings.desired import DesiredSettings
 
 AGENT = "network"
 GUIDE_PATH = "docs/guides/networks.md"

@@ -14,8 +14,8 @@ import click
 
 from core.errors import Refused
 from core.installation import Config, Installation, host_of, public_addresses, reachable_host
-from ringstack.cli.settings.conversion import stored_path
-from ringstack.cli.settings.public_url import DEFAULT_PORTS
+from ringstack.settings.conversion import stored_path
+from ringstack.settings.public_url import DEFAULT_PORTS
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 FILE = click.Path(exists=True, dir_okay=False, path_type=Path)

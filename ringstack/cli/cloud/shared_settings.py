@@ -9,7 +9,6 @@ import click
 
 from core.errors import Conflict, Unavailable
 from core.installation import Config, Installation
-from ringstack.cli.settings.desired import DesiredSettings
 from ringstack.noded.cluster_state.checkout import has_controllers
 from ringstack.noded.cluster_state.settings import items
 from ringstack.noded.cluster_state.settings.state import (
@@ -18,6 +17,7 @@ from ringstack.noded.cluster_state.settings.state import (
     locked,
     write_state,
 )
+from ringstack.settings.desired import DesiredSettings
 
 PUBLISH_TIMEOUT_S = 30.0
 POLL_S = 0.1

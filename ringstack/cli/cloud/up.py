@@ -50,8 +50,8 @@ from ringstack.cli.cloud.public_address import (
 from ringstack.cli.cloud.service_manager import notify_ready, service_startup
 from ringstack.cli.locate_data_dir import default_data
 from ringstack.cli.options import data_option, without_option
-from ringstack.cli.settings.desired import DesiredSettings
-from ringstack.cli.settings.schema import Values
+from ringstack.settings.desired import DesiredSettings
+from ringstack.settings.schema import Values
 from ringstack.upgrade.first_start import upgrade_node
 
 START_TIMEOUT_S = 90.0

@@ -8,9 +8,9 @@ import msgspec
 
 from core.installation import Installation
 from ringstack.apid.operate.shared_settings_checks import check_shared_settings
-from ringstack.cli.settings.desired import DesiredSettings
 from ringstack.noded import wire
 from ringstack.noded.cluster_state.settings.items import CERTIFICATE
+from ringstack.settings.desired import DesiredSettings
 
 
 def inherit_certificate(desired: DesiredSettings, response: wire.JoinResponse) -> None:

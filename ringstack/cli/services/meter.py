@@ -18,12 +18,12 @@ from core.settings.smtp import SmtpSettings
 from core.timestamps import format_with_offset
 from ringstack.cli.cluster.rebalance import query_cluster
 from ringstack.cli.options import data_option
-from ringstack.cli.settings.desired import DesiredSettings
 from ringstack.services.telemetry import mailer
 from ringstack.services.telemetry.collection.chain import Chain, Finding
 from ringstack.services.telemetry.metrics.times import parse_timestamp
 from ringstack.services.telemetry.settings import FILE, dump_settings, load
 from ringstack.services.telemetry.store.batches import RingBatches
+from ringstack.settings.desired import DesiredSettings
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 

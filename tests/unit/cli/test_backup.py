@@ -43,13 +43,13 @@ from ringstack.cli.cloud.backup_notices import check_backup_directory
 from ringstack.cli.cloud.init_data_dir import check_never_ran, install
 from ringstack.cli.cloud.up import start
 from ringstack.cli.main import main
-from ringstack.cli.settings.file import SettingsFile
 from ringstack.fsck.offline import lock_device
 from ringstack.noded.backup import archive, recovery_key
 from ringstack.noded.backup.create import create_local_archive
 from ringstack.noded.backup.job import back_up
 from ringstack.noded.backup.retention import archive_name, expired_names
 from ringstack.noded.backup.schedule import HOUR_US, is_due, run_job
+from ringstack.settings.file import SettingsFile
 from tests.unit.noded.cluster import add_node, create_primary
 from volume.contract import BLOCK_BYTES, IMAGES
 from volume.memory import MemoryVolumes

@@ -22,7 +22,6 @@ from ringstack.cli.cloud.desired_config import desired_config
 from ringstack.cli.cluster.readdress import check_cluster_change
 from ringstack.cli.ha.status import format_status
 from ringstack.cli.main import main
-from ringstack.cli.settings.desired import DesiredSettings
 from ringstack.database_snapshot import copy_table
 from ringstack.ha import requirements
 from ringstack.ha.requirements import Inspection
@@ -31,6 +30,7 @@ from ringstack.noded.database_cluster import steps
 from ringstack.noded.database_cluster.layout import Cluster, Record, Seat
 from ringstack.noded.database_cluster.messages import NodeReport
 from ringstack.noded.database_cluster.record import managed_url, write_record
+from ringstack.settings.desired import DesiredSettings
 from tests.support.local_cluster import ring_of
 from tests.unit.noded.cluster import add_node, create_primary
 

@@ -21,7 +21,7 @@ from ringstack.cli.cloud.init_data_dir import install
 from ringstack.cli.cloud.public_address import public_options
 from ringstack.cli.cloud.up import option_values
 from ringstack.cli.main import main
-from ringstack.cli.settings.public_url import normalize_url
+from ringstack.settings.public_url import normalize_url
 
 
 @pytest.fixture

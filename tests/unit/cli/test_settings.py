@@ -22,10 +22,10 @@ from ringstack.cli.cloud.apply_settings import apply_settings, check_unchanged, 
 from ringstack.cli.cloud.nat import set_nat
 from ringstack.cli.cloud.ports import free_port
 from ringstack.cli.main import main
-from ringstack.cli.settings import reference, schema
-from ringstack.cli.settings.conversion import TABLES_BY_OLD_FILE
-from ringstack.cli.settings.file import SettingsFile, template
-from ringstack.cli.settings.schema import SETTINGS
+from ringstack.settings import reference, schema
+from ringstack.settings.conversion import TABLES_BY_OLD_FILE
+from ringstack.settings.file import SettingsFile, template
+from ringstack.settings.schema import SETTINGS
 from ringstack.upgrade.rollback import roll_back
 from tests.unit.cli.installations import apply_options, install_cloud
 from tests.unit.noded.cluster import add_node, create_primary

@@ -23,13 +23,13 @@ from ringstack.cli.cloud.certificate_bundle import bundle_path
 from ringstack.cli.cloud.desired_config import desired_config
 from ringstack.cli.cloud.public_address import certificate_names, refresh_self_signed_certificate
 from ringstack.cli.cloud.self_signed import ensure_certificate
-from ringstack.cli.settings.schema import SETTINGS, Values
-from ringstack.cli.settings.shared import refresh_file
 from ringstack.noded import primary, wire
 from ringstack.noded.cluster_state.settings import joining
 from ringstack.noded.cluster_state.settings.primary_rows import PrimaryRows
 from ringstack.noded.cluster_state.settings.synchronizer import Synchronizer
 from ringstack.noded.server import NodeServer
+from ringstack.settings.schema import SETTINGS, Values
+from ringstack.settings.shared import refresh_file
 from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, create_primary
 
 POLICY = "policy/network.yaml"

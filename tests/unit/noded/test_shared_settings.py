@@ -23,9 +23,6 @@ from ringstack.cli.cloud.apply_settings import resolve
 from ringstack.cli.cloud.desired_config import desired_config
 from ringstack.cli.cloud.self_signed import ensure_certificate
 from ringstack.cli.cloud.shared_settings import share_password
-from ringstack.cli.settings.file import SettingsFile
-from ringstack.cli.settings.schema import Values
-from ringstack.cli.settings.shared import refresh_file
 from ringstack.noded.cluster_state import documents
 from ringstack.noded.cluster_state.migrations import SCHEMA
 from ringstack.noded.cluster_state.settings import state
@@ -34,6 +31,9 @@ from ringstack.noded.cluster_state.settings.rows import Rows
 from ringstack.noded.cluster_state.settings.sync import DatabaseRows, seed
 from ringstack.noded.cluster_state.settings.synchronizer import Synchronizer
 from ringstack.noded.cluster_state.settings.validation import check_file
+from ringstack.settings.file import SettingsFile
+from ringstack.settings.schema import Values
+from ringstack.settings.shared import refresh_file
 
 POLICY, DENY, ALLOW = "policy/network.yaml", 'create_network: "!"\n', 'create_network: "@"\n'
 SECRETS = Secrets(b"k" * 32, b"t" * 32, "A", "S", "admin:admin", "first-password", "AUTH_a")

@@ -15,9 +15,9 @@ from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from core.installation import Config, Installation
 from core.real import make_directory, sync_directory, write_durably
-from ringstack.cli.settings import schema
-from ringstack.cli.settings.file import SettingsFile
-from ringstack.cli.settings.schema import SETTINGS, Values
+from ringstack.settings import schema
+from ringstack.settings.file import SettingsFile
+from ringstack.settings.schema import SETTINGS, Values
 
 TABLES_BY_OLD_FILE = {
     "policy/identity-settings.json": "identity",

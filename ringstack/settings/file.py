@@ -17,8 +17,8 @@ from typing import Any
 
 from core.errors import Conflict, Refused
 from core.real import make_directory, write_durably
-from ringstack.cli.settings import schema
-from ringstack.cli.settings.schema import SETTINGS, Values
+from ringstack.settings import schema
+from ringstack.settings.schema import SETTINGS, Values
 
 HEADER = """\
 # Ringstack settings. Changes take effect at the next `ringstack up`.

@@ -14,13 +14,13 @@ import msgspec
 
 from core.errors import Conflict, Refused
 from core.installation import Config, Installation
-from ringstack.cli.settings import schema
-from ringstack.cli.settings.conversion import applied_values
-from ringstack.cli.settings.file import SettingsFile
-from ringstack.cli.settings.public_url import normalize_url
-from ringstack.cli.settings.schema import SETTINGS, Values
 from ringstack.noded.cluster_state.settings import items
 from ringstack.noded.cluster_state.settings.state import State, active_state, locked, write_state
+from ringstack.settings import schema
+from ringstack.settings.conversion import applied_values
+from ringstack.settings.file import SettingsFile
+from ringstack.settings.public_url import normalize_url
+from ringstack.settings.schema import SETTINGS, Values
 
 SHARED_KEYS = tuple(key for key, setting in SETTINGS.items() if setting.is_shared)
 

@@ -12,10 +12,10 @@ import msgspec
 from core.errors import Refused
 from core.installation import Installation
 from core.settings.node import NodeSettings
-from ringstack.cli.settings import schema
-from ringstack.cli.settings.conversion import applied_values, read_settings
-from ringstack.cli.settings.schema import SETTINGS, VARIABLE_PREFIX, Values
-from ringstack.cli.settings.shared import normalized, shared_settings
+from ringstack.settings import schema
+from ringstack.settings.conversion import applied_values, read_settings
+from ringstack.settings.schema import SETTINGS, VARIABLE_PREFIX, Values
+from ringstack.settings.shared import normalized, shared_settings
 
 OPTION, ENVIRONMENT, FILE, DEFAULT = "option", "environment", "file", "default"
 RETAINED = "kept"  # The value of the last start, for a setting that has no other source.
