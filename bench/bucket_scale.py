@@ -34,8 +34,8 @@ from bench.target import S3, Target, targets_of, temporary_cloud
 from bench.workloads import check_stored, stamped
 from core.installation import Installation
 from core.real import RealEnv
-from ringstack.cli.object_client.clients import S3_PAGE_MAX, S3Client
-from ringstack.cli.object_client.connection import Failed, Response
+from ringstack.object_client.clients import S3_PAGE_MAX, S3Client
+from ringstack.object_client.connection import Failed, Response
 from store.connect import connect
 from store.repair.throttle import Throttle
 from store.sweep.agent import RATE_BYTES_S

@@ -22,8 +22,8 @@ import xxhash
 from bench import load
 from bench.figure import MIB, Ceilings
 from bench.peer import free_ports
-from ringstack.cli.object_client.clients import S3Client
-from ringstack.cli.object_client.connection import Failed, Response
+from ringstack.object_client.clients import S3Client
+from ringstack.object_client.connection import Failed, Response
 
 BLOCK = 4096
 BLOCKS_PER_SYNC = 64

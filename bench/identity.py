@@ -26,7 +26,7 @@ from core.auth.keyring import Keyring
 from core.auth.revocation import USER, Revocation, RevocationList
 from core.auth.token import NONCE_BYTES, encrypt_identity, key_of
 from core.env import Env
-from ringstack.cli.object_client.connection import Failed, Pool, Response
+from ringstack.object_client.connection import Failed, Pool, Response
 
 OFFLINE_COUNT = 40_000
 REVOCATIONS = 1_000

@@ -13,7 +13,7 @@ from array import array
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 
-from ringstack.cli.object_client.connection import Failed, Response
+from ringstack.object_client.connection import Failed, Response
 
 Action = Callable[[int], Awaitable[Response]]
 Check = Callable[[int, Response], str | None]

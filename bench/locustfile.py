@@ -24,7 +24,7 @@ from locust import FastHttpUser, constant, task
 from bench.key import KEY_COUNT, key_body, key_name
 from bench.zipf import Zipf
 from core.auth.sigv4 import canonical_query
-from ringstack.cli.object_client.sign import EMPTY_SHA256, Signer
+from ringstack.object_client.sign import EMPTY_SHA256, Signer
 
 CONTAINER = os.environ["BENCH_CONTAINER"]
 ENDPOINT = os.environ["AWS_ENDPOINT_URL"]

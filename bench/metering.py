@@ -41,7 +41,7 @@ from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
 from core.sql.database import Database
 from networkd.contract import tap_name
-from ringstack.cli.object_client.connection import Failed
+from ringstack.object_client.connection import Failed
 
 SIZE = 4 * KIB
 CONNECTIONS = 4

@@ -24,8 +24,8 @@ from bench.target import Target
 from core.errors import failure_reason
 from core.installation import Installation
 from ringstack.cli.cloud.env import local_variables
-from ringstack.cli.object_client.clients import Client
-from ringstack.cli.object_client.connection import Failed, Response
+from ringstack.object_client.clients import Client
+from ringstack.object_client.connection import Failed, Response
 
 ROOT = Path(__file__).parent.parent
 REQUIREMENTS = ROOT / "requirements/bench.txt"

@@ -48,7 +48,7 @@ from bench.workloads import (
     StreamWorkload,
     Workload,
 )
-from ringstack.cli.object_client.connection import Failed, Response
+from ringstack.object_client.connection import Failed, Response
 
 SIZES = {"4k": 4 * KIB, "64k": 64 * KIB, "1m": MIB}
 CONNECTIONS = (1, 16)

@@ -21,7 +21,7 @@ from pathlib import Path
 from bench.peer import Peer, free_ports, signal_group
 from bench.peer_swift import current_user
 from core.errors import failure_reason
-from ringstack.cli.object_client.connection import Failed
+from ringstack.object_client.connection import Failed
 
 PACKAGES = ("keystone==30.0.0", "uwsgi")
 USER, PROJECT, DOMAIN = "admin", "admin", "default"

@@ -13,7 +13,7 @@ from typing import ClassVar
 from bench.peer import Peer, free_ports, signal_group
 from bench.peer_s3 import LOOPBACK, REGION, START_TIMEOUT_S, is_listening
 from bench.queue_clients import JetStreamClient, QueueClient, SqsClient
-from ringstack.cli.object_client.connection import Failed
+from ringstack.object_client.connection import Failed
 
 ELASTICMQ_VERSION = "1.7.1"
 ELASTICMQ_DIRECTORY = Path("~/.cache/ringstack/peer-elasticmq")

@@ -24,7 +24,7 @@ from typing import ClassVar, NamedTuple
 from bench.figure import StoreSetup
 from bench.peer import Peer, free_ports, signal_group
 from core.errors import failure_reason
-from ringstack.cli.object_client.connection import Failed
+from ringstack.object_client.connection import Failed
 
 REGION = "us-east-1"
 LOOPBACK = "127.0.0.1"

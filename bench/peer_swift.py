@@ -22,7 +22,7 @@ from pathlib import Path
 
 from bench.peer import Peer, free_ports, signal_group
 from core.errors import failure_reason
-from ringstack.cli.object_client.connection import Failed
+from ringstack.object_client.connection import Failed
 
 DISTRIBUTION = "swift==2.38.3"
 DEVICES = ("d1", "d2", "d3", "d4")

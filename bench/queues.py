@@ -25,7 +25,7 @@ from bench.queue_clients import QueueClient, SqsClient
 from bench.report import show_table
 from core.installation import Installation
 from ringstack.cli.cloud.env import local_variables
-from ringstack.cli.object_client.connection import Failed
+from ringstack.object_client.connection import Failed
 
 BODY_BYTES = 1024
 CLIENT_COUNTS = (1, 32)

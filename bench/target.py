@@ -27,8 +27,8 @@ from core.installation import Installation
 from core.runtime.daemon_state import DaemonState
 from ringstack.cli.cloud.env import local_variables
 from ringstack.cli.locate_data_dir import environment_for
-from ringstack.cli.object_client.clients import Client, S3Client, SwiftClient
-from ringstack.cli.object_client.connection import Failed
+from ringstack.object_client.clients import Client, S3Client, SwiftClient
+from ringstack.object_client.connection import Failed
 
 S3, SWIFT = "s3", "swift"
 PEER_SWIFT, PEER_S3 = "OpenStack Swift", "peer s3"

@@ -37,7 +37,7 @@ from bench.figure import (
 )
 from bench.load import LoadStats
 from bench.target import Target
-from ringstack.cli.object_client.connection import Failed, Response
+from ringstack.object_client.connection import Failed, Response
 
 FILL_CONNECTIONS = 16
 LISTED_BYTES = 4 * KIB

@@ -22,7 +22,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from core.errors import RingstackError, Unavailable
-from ringstack.cli.object_client.clients import S3Client
+from ringstack.object_client.clients import S3Client
 from sim import linearizability
 from sim.chaos.cluster import Health, LiveCluster
 from sim.chaos.faults import FaultInjector

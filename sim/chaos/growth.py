@@ -8,7 +8,7 @@ import itertools
 import random
 
 from core.installation import Installation
-from ringstack.cli.object_client.clients import Failed, S3Client
+from ringstack.object_client.clients import Failed, S3Client
 from sim.chaos.workload import CONTAINER, TIMEOUT_S, Endpoints
 
 SHARD_ROWS = 8

@@ -12,7 +12,7 @@ import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
-from ringstack.cli.object_client.clients import Failed, Response, S3Client
+from ringstack.object_client.clients import Failed, Response, S3Client
 from sim import ledger
 from sim.chaos.workload import Endpoints
 from sim.ledger import ABSENT, Entry

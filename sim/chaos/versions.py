@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from lxml import etree
 
-from ringstack.cli.object_client.clients import (
+from ringstack.object_client.clients import (
     XML_NAMESPACE,
     Failed,
     Response,

@@ -11,7 +11,7 @@ import hashlib
 import random
 from typing import NamedTuple
 
-from ringstack.cli.object_client.clients import Failed, Response, S3Client, SwiftClient
+from ringstack.object_client.clients import Failed, Response, S3Client, SwiftClient
 from sim import history as h
 from sim.history import History, Operation
 

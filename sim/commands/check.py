@@ -462,7 +462,7 @@ async def run_clients(
 
 async def create_test_container(endpoints: Endpoints) -> None:
     """Create the container that the test uses."""
-    from ringstack.cli.object_client.clients import S3Client
+    from ringstack.object_client.clients import S3Client
 
     async with S3Client(
         endpoints.s3_url, endpoints.access_key, endpoints.secret_key, endpoints.region

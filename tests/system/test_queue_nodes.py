@@ -16,7 +16,7 @@ import pytest
 from bench.queue_clients import SqsClient
 from core.errors import Refused
 from ringstack.cli.cloud.env import local_variables
-from ringstack.cli.object_client.connection import Failed
+from ringstack.object_client.connection import Failed
 from sim.chaos.cluster import LiveCluster
 from sim.chaos.node import OBJECT_PORT
 from tests.support import load_clock

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from ringstack.cli.object_client.clients import S3Client
+from ringstack.object_client.clients import S3Client
 from tests.support.running_cloud import RunningCloud
 
 BUCKET = "moving"

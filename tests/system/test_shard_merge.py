@@ -17,7 +17,7 @@ import pytest
 
 from core.installation import Installation
 from core.real import RealEnv
-from ringstack.cli.object_client.clients import S3_PAGE_MAX, S3Client
+from ringstack.object_client.clients import S3_PAGE_MAX, S3Client
 from store.cluster_store import ClusterStore
 from store.concurrent import map_concurrently
 from store.connect import connect

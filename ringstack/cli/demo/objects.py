@@ -42,8 +42,8 @@ from ringstack.cli.cloud.up import (
     wait_in_foreground,
     wait_until_settled,
 )
-from ringstack.cli.object_client.clients import Failed, Response, S3Client, SwiftClient
 from ringstack.cli.options import data_option
+from ringstack.object_client.clients import Failed, Response, S3Client, SwiftClient
 
 BUCKET = "demo"
 CONCURRENCY = 16

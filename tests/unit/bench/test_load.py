@@ -5,7 +5,7 @@ from itertools import count
 
 from bench import load
 from bench.load import CONSECUTIVE_FAILURES_MAX
-from ringstack.cli.object_client.connection import Failed, Response
+from ringstack.object_client.connection import Failed, Response
 
 OK_RESPONSE = Response(200, b"", b"")
 

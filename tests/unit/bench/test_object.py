@@ -10,7 +10,7 @@ from bench.object import OPERATIONS, SIZES, rotated
 from bench.peer_s3 import PEERS
 from bench.target import target_of_endpoint
 from ringstack.cli.main import main
-from ringstack.cli.object_client.connection import Failed
+from ringstack.object_client.connection import Failed
 
 
 @pytest.mark.parametrize(

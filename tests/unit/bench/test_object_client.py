@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from ringstack.cli.object_client.clients import Failed, S3Client, SwiftClient
-from ringstack.cli.object_client.connection import Pool
+from ringstack.object_client.clients import Failed, S3Client, SwiftClient
+from ringstack.object_client.connection import Pool
 from tests.unit.bench.serving import raw_response, read_head, serving
 
 

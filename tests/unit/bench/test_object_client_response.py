@@ -4,7 +4,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from ringstack.cli.object_client.response import BadResponse, ResponseParser, header_fields
+from ringstack.object_client.response import BadResponse, ResponseParser, header_fields
 
 BODIES = st.binary(max_size=2000)
 WITH_LENGTH, CHUNKED, UNTIL_CLOSE = "counted", "chunked", "endless"

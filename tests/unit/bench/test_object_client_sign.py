@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from core.auth.sigv4 import canonical_query, encode_path
-from ringstack.cli.object_client.sign import EMPTY_SHA256, Signer
+from ringstack.object_client.sign import EMPTY_SHA256, Signer
 
 HOST = "127.0.0.1:8080"
 TEXT = st.text(st.characters(exclude_categories=["Cs", "Cc"]), min_size=1, max_size=30)

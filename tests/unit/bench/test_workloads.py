@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager
 from bench.figure import DELETE, GET, GET_FIRST, GET_STREAM, MIB, PUT, PUT_STREAM, Case
 from bench.target import Target
 from bench.workloads import ListingWorkload, SmallObjectWorkload, StreamWorkload
-from ringstack.cli.object_client.clients import Listed
-from ringstack.cli.object_client.connection import Response
+from ringstack.object_client.clients import Listed
+from ringstack.object_client.connection import Response
 
 CHUNK_BYTES = 300_000  # Chunks of this size straddle the MiB boundaries of a stream.
 

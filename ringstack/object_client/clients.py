@@ -24,8 +24,8 @@ from urllib.parse import quote, urlsplit
 from lxml import etree
 
 from core.auth.sigv4 import UNSIGNED_PAYLOAD, canonical_query, encode_path
-from ringstack.cli.object_client.connection import Body, Download, Failed, Pool, Response
-from ringstack.cli.object_client.sign import EMPTY_SHA256, Signer
+from ringstack.object_client.connection import Body, Download, Failed, Pool, Response
+from ringstack.object_client.sign import EMPTY_SHA256, Signer
 
 __all__ = ["Client", "Download", "Failed", "Listed", "Response", "S3Client", "SwiftClient"]
 

@@ -16,7 +16,7 @@ from typing import NamedTuple, cast
 from urllib.parse import urlsplit
 
 from core.errors import RingstackError, describe
-from ringstack.cli.object_client.response import BadResponse, ResponseParser, header_fields
+from ringstack.object_client.response import BadResponse, ResponseParser, header_fields
 
 Body = bytes | AsyncIterator[bytes] | Iterable[bytes]
 
