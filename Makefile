@@ -49,7 +49,7 @@ $(DEV_STAMP): requirements/dev.txt pyproject.toml setup.sh
 
 # Runs every time, because an earlier attempt may have failed without network access or root.
 guests: $(RUN_STAMP)
-	@$(BIN)/python -m ringstack.cli.cloud.compute_prerequisites
+	@$(BIN)/python -m ringstack.machine.compute_prerequisites
 
 install: setup ## Install the command for all users and a systemd service (requires root)
 	@$(BIN)/python -m ringstack.cli.cloud.systemd $(DATA_OPTION)

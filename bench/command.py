@@ -353,7 +353,8 @@ def block(
     from bench import block as blocks
     from bench import ceilings, report
     from bench import peer_rbd as ceph
-    from ringstack.cli.services import volume, volume_attachment
+    from ringstack.cli.services import volume
+    from ringstack.machine import volume_attachment
 
     blocks.check_tools()
     if peer_rbd:

@@ -26,7 +26,7 @@ from bench.processes import cpu_seconds, memory_bytes
 from core.installation import Installation
 from core.runtime.daemon_state import DaemonState
 from ringstack.cli.cloud.env import local_variables
-from ringstack.cli.locate_data_dir import environment_for
+from ringstack.machine.locate_data_dir import environment_for
 from ringstack.object_client.clients import Client, S3Client, SwiftClient
 from ringstack.object_client.connection import Failed
 

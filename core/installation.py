@@ -35,7 +35,7 @@ CONFIG = "config.json"
 SETTINGS = "ringstack.toml"  # The operator's desired settings. Only the CLI reads this file.
 SECRETS = "secrets.json"
 GENERATED_CERTIFICATE = ("tls/own.crt", "tls/own.key")  # For HTTPS without an operator's files.
-# Holds the former name and zone until a rename is complete; see `ringstack.cli.cluster.rename`.
+# Holds the former name and zone until a rename is complete; see `ringstack.machine.rename`.
 RENAMING = "renaming"
 # Appended to the data directory's name for the directory of separately supervised agents.
 AGENTS_SUFFIX = ".agents"

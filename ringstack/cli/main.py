@@ -13,10 +13,11 @@ from typing import Any
 
 import click
 
-from core.errors import Refused, RingstackError, describe
-from ringstack.cli import packaged
+from core.errors import RingstackError, describe
 from ringstack.cli.audit import add_audit
 from ringstack.cli.examples import add_examples, example_epilog
+from ringstack.machine import packaged
+from ringstack.machine.privileges import RootRequired, find_system_tools
 
 COMMANDS = {
     "up": ("ringstack.cli.cloud.up", "Start a cloud on this machine, creating it on first use."),
@@ -144,29 +145,10 @@ SECTIONS = {
     "Developer tools": ("check", "sim", "bench"),
 }
 
-SYSTEM_TOOLS = ("/usr/local/sbin", "/usr/sbin", "/sbin")
-
-
-def find_system_tools() -> None:
-    """Add the sbin directories to the PATH of this process and its children.
-
-    This is needed after `su`, which keeps the unprivileged user's PATH.
-    """
-    directories = os.environ.get("PATH", os.defpath).split(":")
-    os.environ["PATH"] = ":".join(dict.fromkeys((*directories, *SYSTEM_TOOLS)))
-
-
-class RootRequired(Refused):
-    """Error raised when root owns the files and daemons of the cloud in `data`."""
-
-    def __init__(self, reason: str, data: Path) -> None:
-        super().__init__("OfRoot", f"{reason} {data}: run this command with `sudo`")
-        self.data = data
-
 
 def reexec_as_root(arguments: list[str], data: Path) -> None:
     """Re-execute this command under `sudo`, or return if `sudo` is not installed."""
-    from ringstack.cli.locate_data_dir import DATA_DIR_VARIABLE
+    from ringstack.machine.locate_data_dir import DATA_DIR_VARIABLE
     from ringstack.settings.schema import SETTINGS
 
     if sudo := shutil.which("sudo"):

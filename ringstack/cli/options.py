@@ -12,9 +12,9 @@ import click
 
 from core.installation import Installation
 from ringstack.apid.services import COMPUTE, OPTIONAL
-from ringstack.cli import packaged
-from ringstack.cli.locate_data_dir import canonical_data_dir, default_data, expand_path
-from ringstack.cli.ownership import check_ownership, restore_owner_after
+from ringstack.machine import packaged
+from ringstack.machine.locate_data_dir import canonical_data_dir, default_data, expand_path
+from ringstack.machine.ownership import check_ownership, restore_owner_after
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 

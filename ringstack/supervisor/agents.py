@@ -24,7 +24,7 @@ from core.errors import RingstackError
 from core.installation import Installation
 from core.observability import log as logs
 from ringstack.apid.services import runs_guests
-from ringstack.cli.cloud import compute_prerequisites
+from ringstack.machine import compute_prerequisites
 from ringstack.supervisor.agent_directory import AgentDirectory
 from ringstack.supervisor.main import Supervisor, agent_specs, lock
 

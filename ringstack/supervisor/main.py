@@ -38,10 +38,10 @@ from core.runtime.parent_death import exit_with_parent
 from ring.local import objectd_names
 from ring.store import RingStore
 from ringstack.apid.services import COMPUTE, SERVICES, disabled_services, runs_guests
-from ringstack.cli.cloud import compute_prerequisites
-from ringstack.cli.cloud.metrics_port import open_metrics_listener
-from ringstack.cli.listener import listener_at, unix_listener_at
-from ringstack.cli.ownership import restore_owner
+from ringstack.machine import compute_prerequisites
+from ringstack.machine.listener import listener_at, unix_listener_at
+from ringstack.machine.metrics_port import open_metrics_listener
+from ringstack.machine.ownership import restore_owner
 from ringstack.supervisor import hang_detection
 from ringstack.supervisor.backoff import after_exit
 from ringstack.supervisor.daemon import Daemon, DaemonSpec

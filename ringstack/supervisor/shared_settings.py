@@ -70,7 +70,7 @@ async def follow(installation: Installation, daemons: Sequence[Daemon], applied:
 
 
 def _renew_certificate(installation: Installation) -> None:
-    from ringstack.cli.cloud.public_address import refresh_self_signed_certificate
+    from ringstack.machine.certificate import refresh_self_signed_certificate
 
     refresh_self_signed_certificate(installation)
 

@@ -29,8 +29,8 @@ from ring.policy import Policy
 from ring.settings import Settings
 from ring.store import RingStore
 from ringstack.apid.services import COMPUTE
-from ringstack.cli.cloud.init_data_dir import CODEC, install
 from ringstack.cli.cluster.node import repair_now, store_join_response
+from ringstack.machine.init_data_dir import CODEC, install
 from ringstack.noded import certificate_authority, join_token, primary, wire
 from sim.chaos.network import Network
 from sim.chaos.node import API_PORT, OBJECT_PORT, LiveNode, Program

@@ -18,7 +18,7 @@ from core.installation import Installation
 from ring.device import Device
 from ring.local import devices_of
 from ring.store import RingStore
-from ringstack.cli.locate_data_dir import environment_for
+from ringstack.machine.locate_data_dir import environment_for
 from sim.chaos.network import Network, kill
 from sim.chaos.workload import Endpoints
 

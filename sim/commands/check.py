@@ -24,9 +24,9 @@ from ringstack.apid.operate.processes import processes
 from ringstack.apid.services import COMPUTE
 from ringstack.cli.cloud.check import cloud
 from ringstack.cli.cloud.env import local_variables
-from ringstack.cli.cloud.init_data_dir import install
-from ringstack.cli.cloud.ports import free_port
 from ringstack.cli.cloud.up import start
+from ringstack.machine.init_data_dir import install
+from ringstack.machine.ports import free_port
 from sim import history as h
 from sim import linearizability, versions
 from sim.chaos import growth

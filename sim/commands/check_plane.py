@@ -28,9 +28,9 @@ from core.sql.database import Database
 from ringstack.apid.operate.processes import processes
 from ringstack.apid.services import COMPUTE
 from ringstack.cli.cloud.check import check_twice
-from ringstack.cli.cloud.init_data_dir import install
-from ringstack.cli.cloud.ports import free_port
 from ringstack.cli.cloud.up import start
+from ringstack.machine.init_data_dir import install
+from ringstack.machine.ports import free_port
 from sim.chaos.nemesis import KILL, PAUSE, LiveNemesis
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from ringstack.cli.cloud import compute_prerequisites
 from ringstack.image_builder import image as guest_image
+from ringstack.machine import compute_prerequisites
 from tests.api.client_programs import ANSIBLE_OPENSTACK_PACKAGES, ANSIBLE_OPENSTACK_VENV, ROOT
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from ringstack.cli.cloud import compute_prerequisites
 from ringstack.image_builder import image as guest_image
+from ringstack.machine import compute_prerequisites
 from tests.api.client_programs import (
     ANSIBLE_OPENSTACK_VENV,
     PROGRAMS,

@@ -19,8 +19,8 @@ from websockets import ConnectionClosed, Origin
 from websockets.asyncio.client import connect
 
 from core.installation import Installation
-from ringstack.cli.cloud import self_signed
-from ringstack.cli.cloud.ports import free_port
+from ringstack.machine import self_signed
+from ringstack.machine.ports import free_port
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, create_file_tree, differences
 from tests.support.two_node_lab import until

@@ -14,8 +14,8 @@ import openstack
 import pytest
 from botocore.exceptions import ClientError
 
-from ringstack.cli.cloud import compute_prerequisites
 from ringstack.image_builder import image as guest_image
+from ringstack.machine import compute_prerequisites
 from ringstack.services.orchestration.resources import amazon_balancer
 from tests.api.sdk_clients import aws_client
 from tests.support import tool_install

@@ -16,7 +16,7 @@ from computed.agent.libvirtd import Libvirtd
 from computed.contract import Capacity, Disk, Hypervisor
 from core.real import RealEnv
 from core.runtime import netns
-from ringstack.cli.cloud import compute_prerequisites
+from ringstack.machine import compute_prerequisites
 from tests.support import nbd_tools, tool_install
 
 CAPACITY = Capacity(2, 2048, 10, "QEMU", 0, "host-1")

@@ -27,7 +27,7 @@ from core.installation import Installation
 from core.node_ports import node_port
 from core.real import RealEnv
 from core.rpc.mtls import Trust
-from ringstack.cli.cloud.ports import free_port
+from ringstack.machine.ports import free_port
 from ringstack.noded.database_cluster import packages, record
 from ringstack.noded.database_cluster.health import query_health
 from ringstack.noded.database_cluster.layout import CLIENT, DATABASE, MEMBER, ROLE, SUPERUSER

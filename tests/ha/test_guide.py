@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ringstack.cli.locate_data_dir import environment_for
+from ringstack.machine.locate_data_dir import environment_for
 from sim.chaos.network import ip
 from tests.ha import roles
 from tests.support.doc_page import BLOCK, DOCS

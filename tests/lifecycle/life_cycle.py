@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from ringstack.cli.main import find_system_tools
+from ringstack.machine.privileges import find_system_tools
 from tests.lifecycle.encryption_checks import wiretap
 from tests.lifecycle.lab import prepare_engine, prepare_machines, running_lab
 from tests.lifecycle.node import Node, clone_previous_release

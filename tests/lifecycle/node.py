@@ -13,8 +13,8 @@ from typing import Any
 from urllib.parse import unquote
 
 from core.installation import Installation
-from ringstack.cli import packaged
 from ringstack.image_builder import image as guest_image
+from ringstack.machine import packaged
 from ringstack.noded.database_cluster.record import read_record
 from ringstack.noded.database_cluster.seat_files import seat_directory
 from tests.lifecycle.container import TIMEOUT_S, Container
@@ -212,7 +212,7 @@ class SourceNode(Node):
         )
         command.chmod(0o755)
         self.run(
-            sys.executable, "-m", "ringstack.cli.cloud.compute_prerequisites"
+            sys.executable, "-m", "ringstack.machine.compute_prerequisites"
         )  # As in `make setup`.
         self.run("mkdir", "--parents", DISK)
 

@@ -23,9 +23,9 @@ from core.backup_status import read_status
 from core.installation import Installation
 from core.sql.database import Database
 from core.sql.migration import config_of
-from ringstack.cli.cloud import compute_prerequisites
 from ringstack.database_snapshot import import_snapshot
 from ringstack.image_builder import image as guest_image
+from ringstack.machine import compute_prerequisites
 from ringstack.noded.backup.contents import state_digest
 from ringstack.noded.backup.snapshot import snapshot_postgresql
 from tests.old_data import contents

@@ -18,7 +18,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from core.installation import Installation
-from ringstack.cli.cloud.metrics_port import metrics_address
+from ringstack.machine.metrics_port import metrics_address
 from tests.access.cloud import PASSWORD, VictimCloud
 from tests.api.compute_hosts import memory_hosts
 from tests.support.planted_secrets import PlantedSecrets, encodings

@@ -17,9 +17,9 @@ import requests
 import yaml
 
 from core.installation import Installation
-from ringstack.cli.cloud import self_signed
-from ringstack.cli.cloud.ports import free_port
-from ringstack.cli.cloud.public_address import certificate_names
+from ringstack.machine import self_signed
+from ringstack.machine.certificate import certificate_names
+from ringstack.machine.ports import free_port
 from tests.support.doc_page import run_page
 from tests.support.prometheus import Prometheus, program, promtool
 from tests.support.running_cloud import RunningCloud

@@ -19,10 +19,10 @@ from msgspec.structs import replace
 
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
-from ringstack.cli.cloud import compute_prerequisites
-from ringstack.cli.main import find_system_tools
 from ringstack.dashboard.pages.documentation import published_files
 from ringstack.image_builder import image as guest_image
+from ringstack.machine import compute_prerequisites
+from ringstack.machine.privileges import find_system_tools
 from tests.support import debian_image, packages, tool_install
 from tests.support.packages import SplitCloud, as_user, chroot_command, in_root, s3_client
 from tests.support.two_node_lab import until

@@ -21,10 +21,11 @@ from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
 from networkd.agent.netns import call_in_namespace, command_in_namespace
 from ringstack.cli.api_client import Body, OpenStack
-from ringstack.cli.cloud import compute_prerequisites, default_resources
-from ringstack.cli.main import find_system_tools
+from ringstack.cli.cloud import default_resources
 from ringstack.cli.services.image import publish_engine, service_project_id
 from ringstack.image_builder import engine_image
+from ringstack.machine import compute_prerequisites
+from ringstack.machine.privileges import find_system_tools
 from tests.support import load_clock, tool_install
 from tests.support.namespace_guest import connect_port
 from tests.support.namespace_host import GUESTS_DIRECTORY, running_pid

@@ -30,9 +30,9 @@ import requests
 from core.rpc.mtls import Trust
 from core.runtime.netns import host_namespace, list_namespaces
 from ringstack.cli.api_client import VERSIONS
-from ringstack.cli.cloud import compute_prerequisites
 from ringstack.cli.cloud.env import variables
 from ringstack.image_builder import image as guest_image
+from ringstack.machine import compute_prerequisites
 from ringstack.noded.shared_keys import SharedKeys
 from sim.chaos.cluster import LiveCluster
 from sim.chaos.network import Network, ip, kill, pids_in, remove_namespace, set_namespace

@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from ringstack.cli.api_client import Body
-from ringstack.cli.cloud import compute_prerequisites, default_resources
-from ringstack.cli.main import find_system_tools
+from ringstack.cli.cloud import default_resources
+from ringstack.machine import compute_prerequisites
+from ringstack.machine.privileges import find_system_tools
 from ringstack.services.baremetal import tables
 from tests.support import tool_install
 from tests.support.engine_cloud import EngineCloud, until

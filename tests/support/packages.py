@@ -15,7 +15,7 @@ from typing import Any
 import boto3
 
 from core.installation import AGENTS_SUFFIX
-from ringstack.cli.cloud.ports import free_port
+from ringstack.machine.ports import free_port
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud
 

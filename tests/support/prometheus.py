@@ -10,7 +10,7 @@ from typing import Any
 
 import requests
 
-from ringstack.cli.cloud.ports import free_port
+from ringstack.machine.ports import free_port
 from tests.support import tool_install
 
 UNPACKED = Path(__file__).parents[2] / ".venv" / "prometheus"

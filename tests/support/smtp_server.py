@@ -13,7 +13,7 @@ from typing import Any, Literal
 from aiosmtpd.smtp import SMTP, AuthResult
 
 from core.settings.smtp import SmtpSettings
-from ringstack.cli.cloud.self_signed import ensure_certificate
+from ringstack.machine.self_signed import ensure_certificate
 
 USER, PASSWORD = "alarms", "planted-mail-password"
 

@@ -13,8 +13,8 @@ from core.installation import Installation
 from core.runtime.netns import host_namespace
 from networkd.agent.netns import call_in_namespace
 from ringstack.cli.api_client import OpenStack
-from ringstack.cli.cloud import compute_prerequisites
 from ringstack.image_builder import image as guest_image
+from ringstack.machine import compute_prerequisites
 from sim.chaos.network import Network
 from tests.support import load_clock, tool_install
 from tests.support.running_cloud import RunningCloud, kill

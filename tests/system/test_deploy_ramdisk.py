@@ -15,9 +15,9 @@ from typing import Any
 
 import pytest
 
-from ringstack.cli.main import find_system_tools
 from ringstack.image_builder import image as guest_image
 from ringstack.image_builder.ramdisk import ensure_ramdisk
+from ringstack.machine.privileges import find_system_tools
 from ringstack.services.baremetal import ramdisk_protocol as protocol
 from ringstack.services.baremetal.ramdisk_protocol import GIB, MIB, Inventory, Result
 from tests.support import tool_install

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from ringstack.cli.cloud import compute_prerequisites
-from ringstack.cli.main import find_system_tools
 from ringstack.image_builder import image as guest_image
+from ringstack.machine import compute_prerequisites
+from ringstack.machine.privileges import find_system_tools
 from ringstack.services.ec2.mapping.ids import INSTANCE
 from tests.api.sdk_clients import aws_client
 from tests.support import tool_install

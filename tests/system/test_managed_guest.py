@@ -14,8 +14,8 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from networkd.agent.netns import call_in_namespace
-from ringstack.cli.main import find_system_tools
 from ringstack.image_builder import engine_image
+from ringstack.machine.privileges import find_system_tools
 from ringstack.services.managed_guests.contract import (
     ENGINE_PROPERTY,
     GATEWAY_ADDRESS,

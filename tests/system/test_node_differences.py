@@ -13,7 +13,7 @@ import requests
 
 from core.fault_injection import FAULTS_FILE
 from core.installation import Installation, api_url, object_url
-from ringstack.cli.cloud.self_signed import ensure_certificate
+from ringstack.machine.self_signed import ensure_certificate
 from ringstack.noded.cluster_state.activation import activate
 from tests.support.ha_lab import HaLab
 from tests.support.postgres import PostgresServer

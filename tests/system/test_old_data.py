@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ringstack.cli.cloud.ports import free_port
+from ringstack.machine.ports import free_port
 from tests import old_data
 from tests.old_data.checks import check_control_plane, check_objects
 from tests.support.running_cloud import RunningCloud

@@ -14,7 +14,7 @@ import pytest
 from core.installation import Installation
 from ringstack.apid.services import OPTIONAL, SERVICES
 from ringstack.cli.cloud.apply_settings import apply_settings, resolve
-from ringstack.cli.cloud.ports import free_port
+from ringstack.machine.ports import free_port
 from tests.support.running_cloud import BIN, RunningCloud
 from tests.system.admin_client import Admin
 

@@ -15,8 +15,8 @@ import pytest
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
 from networkd.agent.dnsmasq import ROOT
-from ringstack.cli.cloud import compute_prerequisites
 from ringstack.image_builder import image as guest_image
+from ringstack.machine import compute_prerequisites
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
 from tests.system.cloud_files import credentials

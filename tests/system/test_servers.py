@@ -21,9 +21,9 @@ from openstack.exceptions import SDKException
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
 from ringstack.cli.api_client import OpenStack
-from ringstack.cli.cloud import compute_prerequisites
 from ringstack.cli.demo.server import ServerDemo, run_server_demo
 from ringstack.image_builder import image as guest_image
+from ringstack.machine import compute_prerequisites
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, kill
 from tests.system.cloud_files import credentials

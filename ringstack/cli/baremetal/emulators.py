@@ -21,7 +21,7 @@ from pathlib import Path
 from computed.agent.domain_xml import OVMF
 from computed.agent.libvirt_loader import DEBIAN_PACKAGES_DIR
 from core.errors import Unavailable
-from ringstack.cli.cloud.compute_prerequisites import run_with_progress
+from ringstack.machine.compute_prerequisites import run_with_progress
 
 CACHE = Path("/var/cache/ringstack")
 DEBIAN_PYTHON = "/usr/bin/python3"  # Debian's libvirt binding is built for this interpreter.

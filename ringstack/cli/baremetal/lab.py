@@ -20,15 +20,15 @@ from core.installation import Installation
 from core.runtime.netns import host_namespace
 from networkd.plan import names
 from ringstack.apid.services import disabled_services, runs_guests
-from ringstack.cli import packaged
 from ringstack.cli.api_client import Body, OpenStack
 from ringstack.cli.baremetal import emulators, lab_resources
 from ringstack.cli.baremetal.machines import HARDWARE, IPMI, REDFISH, Lab, Machine, Model
 from ringstack.cli.baremetal.ramdisk import publish_ramdisk
-from ringstack.cli.cloud.compute_prerequisites import missing_reason
-from ringstack.cli.main import RootRequired
 from ringstack.cli.options import data_option, json_option
 from ringstack.image_builder.image import install_tools
+from ringstack.machine import packaged
+from ringstack.machine.compute_prerequisites import missing_reason
+from ringstack.machine.privileges import RootRequired
 from ringstack.supervisor.daemon import LAB_DIRECTORY
 
 T = TypeVar("T")

@@ -13,9 +13,9 @@ from rich.console import Console
 from core.installation import Installation
 from ringstack.cli.api_client import OpenStack
 from ringstack.cli.options import credentials_option
-from ringstack.cli.packaged import as_root
 from ringstack.cli.services.image import BUILD_PROPERTY, ImageClient, service_project_id
 from ringstack.image_builder.ramdisk import ensure_ramdisk
+from ringstack.machine.packaged import as_root
 from ringstack.services.baremetal.ramdisk_protocol import (
     KERNEL_FORMAT,
     KERNEL_IMAGE,

@@ -15,7 +15,9 @@ import msgspec
 from core.data_format import DATA_FORMAT
 from core.errors import Conflict
 from core.installation import RENAMING, Config, Installation, public_addresses
-from ringstack.cli.cloud.desired_config import (
+from ringstack.cli.cloud.shared_settings import save_and_publish, settings_authority
+from ringstack.machine.certificate import refresh_self_signed_certificate
+from ringstack.machine.desired_config import (
     Change,
     changes_of,
     check_changes,
@@ -25,12 +27,10 @@ from ringstack.cli.cloud.desired_config import (
     desired_config,
     initial_devices,
 )
-from ringstack.cli.cloud.init_data_dir import create_data_dir
-from ringstack.cli.cloud.optional_services import apply_without
-from ringstack.cli.cloud.ports import free_port
-from ringstack.cli.cloud.public_address import refresh_self_signed_certificate
-from ringstack.cli.cloud.shared_settings import save_and_publish, settings_authority
-from ringstack.cli.cluster.readdress import apply_new_address, set_cluster_address
+from ringstack.machine.init_data_dir import create_data_dir
+from ringstack.machine.optional_services import apply_without
+from ringstack.machine.ports import free_port
+from ringstack.machine.readdress import apply_new_address, set_cluster_address
 from ringstack.settings.conversion import CONVERTED_SUFFIX, finish_conversion, read_settings
 from ringstack.settings.desired import OPTION, DesiredSettings, misspelled_variables
 from ringstack.settings.file import SettingsFile
@@ -175,7 +175,7 @@ def _change(desired: DesiredSettings, *, force_services: bool) -> None:
     upgrade_node(installation, config.database)
     apply_new_address(installation)
     if (installation.data / RENAMING).exists():
-        from ringstack.cli.cluster.rename import apply_rename
+        from ringstack.machine.rename import apply_rename
 
         apply_rename(installation, config.database)
     check_changes(desired, config, force_services=force_services)
@@ -201,7 +201,7 @@ def _change(desired: DesiredSettings, *, force_services: bool) -> None:
             authority = settings_authority(installation)
             click.echo(f"The change of {text} once {authority} has stored it.", err=True)
     if keys & {"node", "zone"}:
-        from ringstack.cli.cluster.rename import rename
+        from ringstack.machine.rename import rename
 
         rename(installation, config)
     current = installation.config()

@@ -12,9 +12,11 @@ import click
 
 from core.errors import Conflict, Refused, RingstackError
 from core.installation import Installation
-from ringstack.cli.cloud import init_data_dir
 from ringstack.cli.cloud.apply_settings import resolve, save_edits
-from ringstack.cli.cloud.desired_config import (
+from ringstack.cli.cloud.shared_settings import save_and_publish
+from ringstack.cli.options import data_option, json_option
+from ringstack.machine import init_data_dir
+from ringstack.machine.desired_config import (
     ADDRESS_SETTINGS,
     Change,
     changes_of,
@@ -23,8 +25,6 @@ from ringstack.cli.cloud.desired_config import (
     desired_config,
     initial_devices,
 )
-from ringstack.cli.cloud.shared_settings import save_and_publish
-from ringstack.cli.options import data_option, json_option
 from ringstack.noded.cluster_state.settings.items import CERTIFICATE, FEDERATION
 from ringstack.noded.cluster_state.settings.validation import check_file
 from ringstack.settings import file as settings_file

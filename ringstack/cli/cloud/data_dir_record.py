@@ -18,7 +18,7 @@ import click
 from core.errors import Conflict, describe
 from core.installation import Installation
 from core.real import is_empty, make_directory, write_durably
-from ringstack.cli import packaged
+from ringstack.machine import packaged
 
 RECORDS_MAX = 1000
 MOUNTS = Path("/proc/self/mountinfo")

@@ -151,7 +151,7 @@ def check_separate_agents(
     installation: Installation, rows: list[dict[str, Any]]
 ) -> Iterator[Finding]:
     """Check that the agents, which root runs separately, can run servers."""
-    from ringstack.cli.cloud.compute_prerequisites import missing_reason
+    from ringstack.machine.compute_prerequisites import missing_reason
 
     if missing := missing_reason(installation.data):
         yield Finding("servers", True, f"not on this machine: {missing}", note=True)

@@ -10,15 +10,15 @@ import click
 
 from core.errors import Corrupt
 from core.installation import Installation, Secrets, identity_url, local_url, object_url
-from ringstack.cli.cloud.certificate_bundle import (
+from ringstack.cli.credentials import credentials_of
+from ringstack.cli.options import credentials_option
+from ringstack.machine.certificate import is_served_directly, uses_self_signed_certificate
+from ringstack.machine.certificate_bundle import (
     covers_identity_api,
     refresh_bundle,
     trusted_certificates,
 )
-from ringstack.cli.cloud.public_address import is_served_directly, uses_self_signed_certificate
-from ringstack.cli.credentials import credentials_of
-from ringstack.cli.locate_data_dir import DATA_DIR_VARIABLE
-from ringstack.cli.options import credentials_option
+from ringstack.machine.locate_data_dir import DATA_DIR_VARIABLE
 
 
 def variables(installation: Installation, secrets: Secrets) -> dict[str, str]:

@@ -18,10 +18,10 @@ from core.errors import Conflict, Refused, Unavailable
 from core.http.client import Client
 from core.installation import Config, Installation, host_of
 from core.runtime.daemon_state import DaemonState
-from ringstack.cli.cloud.certificate_bundle import trusted_certificates
-from ringstack.cli.cloud.metrics_port import metrics_address
-from ringstack.cli.cloud.public_address import uses_self_signed_certificate
 from ringstack.cli.options import data_option
+from ringstack.machine.certificate import uses_self_signed_certificate
+from ringstack.machine.certificate_bundle import trusted_certificates
+from ringstack.machine.metrics_port import metrics_address
 
 JOB = "ringstack"
 SCRAPE_INTERVAL = "30s"

@@ -11,10 +11,10 @@ import msgspec
 from core.errors import Conflict
 from core.installation import Installation
 from ringstack.cli.api_client import OpenStack
-from ringstack.cli.cloud.init_data_dir import new_password
 from ringstack.cli.cloud.shared_settings import share_password
 from ringstack.cli.credentials import VALID, check_password
 from ringstack.cli.options import data_option
+from ringstack.machine.init_data_dir import new_password
 
 
 @click.command()

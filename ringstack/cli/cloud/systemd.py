@@ -18,9 +18,9 @@ import click
 
 from core.errors import Conflict, Refused
 from core.real import write_durably
-from ringstack.cli import packaged
-from ringstack.cli.cloud.compute_prerequisites import INSTALLED_COMMAND
-from ringstack.cli.locate_data_dir import (
+from ringstack.machine import packaged
+from ringstack.machine.compute_prerequisites import INSTALLED_COMMAND
+from ringstack.machine.locate_data_dir import (
     SYSTEM_DATA_DIR_FILE,
     canonical_data_dir,
     default_data,

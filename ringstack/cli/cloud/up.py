@@ -35,21 +35,18 @@ from ring.store import local_devices
 from ringstack.apid.operate.processes import processes
 from ringstack.apid.operate.shared_disks import shared_disk_warning
 from ringstack.apid.services import OPTIONAL, runs_guests
-from ringstack.cli import packaged
-from ringstack.cli.cloud import compute_prerequisites, data_dir_record
+from ringstack.cli.cloud import data_dir_record
 from ringstack.cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
 from ringstack.cli.cloud.backup_notices import startup_notices
-from ringstack.cli.cloud.init_data_dir import check_keys_not_lost, device_paths
 from ringstack.cli.cloud.logs import failure_lines
-from ringstack.cli.cloud.optional_services import apply_without
-from ringstack.cli.cloud.public_address import (
-    certificate_options,
-    public_options,
-    refresh_self_signed_certificate,
-)
-from ringstack.cli.cloud.service_manager import notify_ready, service_startup
-from ringstack.cli.locate_data_dir import default_data
+from ringstack.cli.cloud.public_address import certificate_options, public_options
 from ringstack.cli.options import data_option, without_option
+from ringstack.machine import compute_prerequisites, packaged
+from ringstack.machine.certificate import refresh_self_signed_certificate
+from ringstack.machine.init_data_dir import check_keys_not_lost, device_paths
+from ringstack.machine.locate_data_dir import default_data
+from ringstack.machine.optional_services import apply_without
+from ringstack.machine.service_manager import notify_ready, service_startup
 from ringstack.settings.desired import DesiredSettings
 from ringstack.settings.schema import Values
 from ringstack.upgrade.first_start import upgrade_node

@@ -16,9 +16,9 @@ import click
 from core.backup_status import STORE, configured_kinds
 from core.errors import Conflict, NotFound, Refused, RingstackError, describe
 from core.installation import Installation
-from ringstack.cli.cloud.desired_config import check_database_url
 from ringstack.cli.cloud.up import command_line_for
 from ringstack.cli.options import data_option, json_option
+from ringstack.machine.desired_config import check_database_url
 from ringstack.noded import key_rotation
 from ringstack.noded.backup import archive, recovery_key
 from ringstack.noded.backup.archive import Manifest

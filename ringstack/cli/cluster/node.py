@@ -33,21 +33,21 @@ from core.shared_format import FormatState, check_release
 from ring.store import RingStore
 from ringstack.apid.operate.nodes import node_statuses
 from ringstack.apid.services import COMPUTE
-from ringstack.cli import packaged
 from ringstack.cli.api_client import OpenStack
 from ringstack.cli.cloud.apply_settings import new_node_config, resolve, save_joined
-from ringstack.cli.cloud.desired_config import initial_devices
-from ringstack.cli.cloud.init_data_dir import (
-    check_devices_unused,
-    check_never_ran,
-    device_paths,
-)
-from ringstack.cli.cloud.optional_services import record_disabled
 from ringstack.cli.cloud.public_address import certificate_files_options
 from ringstack.cli.cloud.up import option_values, print_ready, select_devices, start
 from ringstack.cli.cluster.drain import drain, undrain
 from ringstack.cli.cluster.inheritance import inherit_certificate, inheritance_warnings
 from ringstack.cli.options import data_option, json_option, without_option
+from ringstack.machine import packaged
+from ringstack.machine.desired_config import initial_devices
+from ringstack.machine.init_data_dir import (
+    check_devices_unused,
+    check_never_ran,
+    device_paths,
+)
+from ringstack.machine.optional_services import record_disabled
 from ringstack.noded import controllers, wire
 from ringstack.noded.cluster_state import checkout
 from ringstack.noded.database_cluster.record import is_managed, managed_url

@@ -28,9 +28,9 @@ from ringstack.apid.operate.cluster_state import ClusterState, health
 from ringstack.apid.operate.replication import sample_cluster, sample_twice
 from ringstack.apid.operate.ring_change import WEIGHT_DEFAULT, NewDevice, staged_ring
 from ringstack.apid.operate.ring_facts import staged_changes
-from ringstack.cli.cloud.init_data_dir import node_name
 from ringstack.cli.cluster import ring_view
 from ringstack.cli.options import data_option, json_option
+from ringstack.machine.init_data_dir import node_name
 from ringstack.noded.cluster_state import checkout
 
 CODEC_DEFAULT = "isa_l_rs_cauchy"

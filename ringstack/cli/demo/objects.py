@@ -29,7 +29,6 @@ from core.errors import Corrupt, Refused, RingstackError
 from core.installation import Installation
 from ringstack.apid.operate.processes import processes
 from ringstack.apid.services import runs_guests
-from ringstack.cli.cloud import compute_prerequisites
 from ringstack.cli.cloud.apply_settings import apply_settings, resolve
 from ringstack.cli.cloud.console import link_to_console
 from ringstack.cli.cloud.env import local_variables
@@ -43,6 +42,7 @@ from ringstack.cli.cloud.up import (
     wait_until_settled,
 )
 from ringstack.cli.options import data_option
+from ringstack.machine import compute_prerequisites
 from ringstack.object_client.clients import Failed, Response, S3Client, SwiftClient
 
 BUCKET = "demo"

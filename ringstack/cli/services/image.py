@@ -37,8 +37,8 @@ from imaged.formats.finding import Finding
 from imaged.simplestreams import Disk, find_disks, parse_document, product_files, root_of
 from ringstack.cli.api_client import OpenStack
 from ringstack.cli.options import credentials_option, json_option
-from ringstack.cli.packaged import as_root
 from ringstack.image_builder import engine_image
+from ringstack.machine.packaged import as_root
 from ringstack.services.managed_guests.contract import ENGINE_PROPERTY, ENGINES, VERSION_PROPERTY
 
 CHUNK_BYTES = 1 << 20

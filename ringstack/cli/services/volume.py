@@ -38,7 +38,7 @@ from core.real import RealEnv, write_durably
 from core.rpc.service_client import ServiceLink
 from ringstack.cli.cluster.ring_view import format_bytes
 from ringstack.cli.options import data_option, json_option
-from ringstack.cli.services.volume_attachment import (
+from ringstack.machine.volume_attachment import (
     LocalAttachment,
     check_root,
     check_tools,
@@ -51,7 +51,7 @@ from ringstack.cli.services.volume_attachment import (
     state_path,
     uri_of,
 )
-from ringstack.cli.services.volume_attachment import (
+from ringstack.machine.volume_attachment import (
     mounted_on as mounted,
 )
 

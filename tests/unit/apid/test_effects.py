@@ -22,8 +22,8 @@ from ringstack.apid.operate.effects import (
 )
 from ringstack.apid.operate.node_comparison import compare_nodes
 from ringstack.apid.operate.survey import Survey
-from ringstack.cli.cloud.self_signed import ensure_certificate
 from ringstack.cli.ha.status import format_status, with_survey
+from ringstack.machine.self_signed import ensure_certificate
 from ringstack.noded.database_cluster.verdict import PRIMARY, ControllerHealth, assess
 from ringstack.noded.node_report import NodeReport
 from tests.model import rings

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from core.installation import Installation
 from ringstack.cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
-from ringstack.cli.cloud.init_data_dir import REGION, install
-from ringstack.cli.cloud.ports import free_port
+from ringstack.machine.init_data_dir import REGION, install
+from ringstack.machine.ports import free_port
 
 
 def install_cloud(data: Path, *devices: str, region: str = REGION) -> Installation:

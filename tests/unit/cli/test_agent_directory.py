@@ -14,9 +14,10 @@ from computed.agent.api_client import check_server_ids
 from computed.contract import DesiredHostState, DesiredServer
 from core.errors import Corrupt, Refused, Unavailable
 from core.installation import Installation
-from ringstack.cli import options, packaged
+from ringstack.cli import options
 from ringstack.cli.main import main
-from ringstack.cli.services.volume_attachment import LocalAttachment, mount_point
+from ringstack.machine import packaged
+from ringstack.machine.volume_attachment import LocalAttachment, mount_point
 from ringstack.supervisor.agent_directory import AgentDirectory
 from ringstack.supervisor.main import specs_of
 from tests.unit.cli.installations import install_cloud

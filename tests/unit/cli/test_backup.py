@@ -40,10 +40,10 @@ from ringstack.apid.operate.backup_checks import check_backups
 from ringstack.backup import restore
 from ringstack.backup.adopt import write_image
 from ringstack.cli.cloud.backup_notices import check_backup_directory
-from ringstack.cli.cloud.init_data_dir import check_never_ran, install
 from ringstack.cli.cloud.up import start
 from ringstack.cli.main import main
 from ringstack.fsck.offline import lock_device
+from ringstack.machine.init_data_dir import check_never_ran, install
 from ringstack.noded.backup import archive, recovery_key
 from ringstack.noded.backup.create import create_local_archive
 from ringstack.noded.backup.job import back_up

@@ -11,9 +11,9 @@ import pytest
 from click.testing import CliRunner
 
 from core.errors import Conflict, Refused
-from ringstack.cli import locate_data_dir
 from ringstack.cli.cloud.systemd import install_all, uninstall_all, unit_text, warnings
 from ringstack.cli.main import main
+from ringstack.machine import locate_data_dir
 from tests.support.running_cloud import RunningCloud
 
 

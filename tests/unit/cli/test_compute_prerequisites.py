@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from ringstack.cli.cloud import compute_prerequisites
+from ringstack.machine import compute_prerequisites
 
 CONTROL = Path(__file__).parents[3] / "deploy" / "debian" / "control"
 

@@ -8,9 +8,9 @@ import pytest
 
 from core.errors import Unavailable
 from core.installation import Installation
-from ringstack.cli.cloud.init_data_dir import install
-from ringstack.cli.cloud.ports import free_port
 from ringstack.cli.demo.objects import run_guest_demo
+from ringstack.machine.init_data_dir import install
+from ringstack.machine.ports import free_port
 
 
 def test_guest_demo_failure_keeps_cloud_running_with_stay(

@@ -10,8 +10,8 @@ from click.testing import CliRunner
 from core.auth import keyring
 from core.installation import Installation
 from core.real import RealEnv
-from ringstack.cli.cloud.init_data_dir import install
 from ringstack.cli.main import main
+from ringstack.machine.init_data_dir import install
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from click.testing import CliRunner
 
 from core.installation import Installation
 from ringstack.cli.cloud.env import variables
-from ringstack.cli.cloud.init_data_dir import install
 from ringstack.cli.main import main
+from ringstack.machine.init_data_dir import install
 
 
 @pytest.fixture

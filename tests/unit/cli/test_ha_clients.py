@@ -10,8 +10,8 @@ import pytest
 from core.errors import Refused
 from core.installation import Config
 from ringstack.cli.cloud.floating_ips import missing_bridges
-from ringstack.cli.cloud.public_address import certificate_names, is_served_directly
 from ringstack.cli.ha.keepalived import check_node, parse_address, render
+from ringstack.machine.certificate import certificate_names, is_served_directly
 
 CONFIG = Config(
     *("cloud", "0.0.0.0", 8081, 5001, "region", (), 1, "b"),

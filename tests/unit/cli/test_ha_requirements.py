@@ -18,14 +18,14 @@ from core.installation import Installation
 from core.rpc.membership import Member, Membership
 from ring.store import RingStore
 from ringstack.apid.operate.ring_facts import node_loss_warnings
-from ringstack.cli.cloud.desired_config import desired_config
-from ringstack.cli.cluster.readdress import check_cluster_change
 from ringstack.cli.ha.status import format_status
 from ringstack.cli.main import main
 from ringstack.database_snapshot import copy_table
 from ringstack.ha import requirements
 from ringstack.ha.requirements import Inspection
 from ringstack.ha.sqlite_move import write_snapshot
+from ringstack.machine.desired_config import desired_config
+from ringstack.machine.readdress import check_cluster_change
 from ringstack.noded.database_cluster import steps
 from ringstack.noded.database_cluster.layout import Cluster, Record, Seat
 from ringstack.noded.database_cluster.messages import NodeReport

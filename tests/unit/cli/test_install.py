@@ -18,10 +18,10 @@ from core.errors import Conflict, Refused
 from core.installation import IDENTITY, Installation, public_addresses
 from ring.device import Device
 from ring.store import RingStore, local_devices
-from ringstack.cli.cloud.init_data_dir import REGION, device_paths, node_name, policies_for
-from ringstack.cli.cloud.ports import free_port
 from ringstack.cli.cloud.up import check_same_devices, split_devices, wait_until_settled
 from ringstack.cli.main import main
+from ringstack.machine.init_data_dir import REGION, device_paths, node_name, policies_for
+from ringstack.machine.ports import free_port
 from tests.unit.cli.installations import apply_options, check_running, install_cloud
 from tests.unit.noded.cluster import add_node, create_primary
 

@@ -9,11 +9,11 @@ from core.auth.metrics_token import current_token
 from core.errors import Conflict, Refused
 from core.installation import Config, Installation, Secrets
 from core.settings.metrics import MetricsSettings
-from ringstack.cli.cloud import metrics_port
 from ringstack.cli.cloud.metrics import scrape_job
-from ringstack.cli.cloud.metrics_port import check_metrics_address, open_metrics_listener
-from ringstack.cli.cloud.ports import free_port
-from ringstack.cli.listener import listener_at
+from ringstack.machine import metrics_port
+from ringstack.machine.listener import listener_at
+from ringstack.machine.metrics_port import check_metrics_address, open_metrics_listener
+from ringstack.machine.ports import free_port
 
 HOST = "127.0.0.1"
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from core.auth.random_secret import random_secret
-from ringstack.cli.cloud.init_data_dir import new_secrets
+from ringstack.machine.init_data_dir import new_secrets
 
 
 def test_no_secret_starts_with_a_dash() -> None:

@@ -20,12 +20,13 @@ from click.testing import CliRunner
 from core.errors import Refused
 from core.installation import IDENTITY, Installation
 from core.real import check_writable, make_directory, write_durably
-from ringstack.cli.cloud import compute_prerequisites
 from ringstack.cli.cloud import status as cloud_status  # noqa: F401 - while this checkout can be read
 from ringstack.cli.cloud.up import command_line_for
-from ringstack.cli.main import RootRequired, main
+from ringstack.cli.main import main
 from ringstack.cli.options import data_option
-from ringstack.cli.ownership import check_ownership, restore_owner
+from ringstack.machine import compute_prerequisites
+from ringstack.machine.ownership import check_ownership, restore_owner
+from ringstack.machine.privileges import RootRequired
 from tests.unit.cli.installations import install_cloud
 
 OWNER_UID = 65534

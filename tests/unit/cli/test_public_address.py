@@ -13,14 +13,14 @@ from click.testing import CliRunner
 from core.errors import Refused
 from core.http.server_certificate import tls_context
 from core.installation import Installation, public_addresses
-from ringstack.cli.cloud import self_signed
 from ringstack.cli.cloud.apply_settings import apply_settings, resolve
-from ringstack.cli.cloud.certificate_bundle import bundle_path
 from ringstack.cli.cloud.env import local_variables, variables
-from ringstack.cli.cloud.init_data_dir import install
 from ringstack.cli.cloud.public_address import public_options
 from ringstack.cli.cloud.up import option_values
 from ringstack.cli.main import main
+from ringstack.machine import self_signed
+from ringstack.machine.certificate_bundle import bundle_path
+from ringstack.machine.init_data_dir import install
 from ringstack.settings.public_url import normalize_url
 
 

@@ -20,8 +20,8 @@ from core.installation import CONFIG, Installation
 from ring.store import local_devices
 from ringstack.cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
 from ringstack.cli.cloud.nat import set_nat
-from ringstack.cli.cloud.ports import free_port
 from ringstack.cli.main import main
+from ringstack.machine.ports import free_port
 from ringstack.settings import reference, schema
 from ringstack.settings.conversion import TABLES_BY_OLD_FILE
 from ringstack.settings.file import SettingsFile, template

@@ -23,9 +23,9 @@ from core.installation import Installation
 from core.runtime import netns
 from core.runtime.daemon_state import STOPPED, DaemonState
 from ringstack.apid.operate.processes import helper_processes, processes, pss_bytes
-from ringstack.cli.cloud.init_data_dir import install
 from ringstack.cli.cloud.up import log_tail
 from ringstack.cli.main import main
+from ringstack.machine.init_data_dir import install
 from ringstack.supervisor.daemon import DaemonSpec
 from ringstack.supervisor.main import Supervisor
 from tests.unit.cli.installations import install_cloud

@@ -22,10 +22,10 @@ from ring.file import encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore, local_devices
 from ringstack.apid.operate import ring_change
-from ringstack.cli.cloud import desired_config
-from ringstack.cli.cloud.ports import EPHEMERAL_PORT_RANGE, free_port
 from ringstack.cli.cloud.up import start
 from ringstack.cli.main import main
+from ringstack.machine import desired_config
+from ringstack.machine.ports import EPHEMERAL_PORT_RANGE, free_port
 from ringstack.noded import device_cluster_record
 from ringstack.noded.primary import membership_of
 from tests.support.small_disk import fill, small_disk

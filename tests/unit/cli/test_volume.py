@@ -17,10 +17,10 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.link import FrameServer
 from core.rpc.service_server import ServiceCalls
-from ringstack.cli.cloud.init_data_dir import install
 from ringstack.cli.main import main
 from ringstack.cli.services.volume import ensure_attachment
-from ringstack.cli.services.volume_attachment import (
+from ringstack.machine.init_data_dir import install
+from ringstack.machine.volume_attachment import (
     LocalAttachment,
     client_of,
     devices_of,

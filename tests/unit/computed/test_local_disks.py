@@ -11,7 +11,7 @@ import pytest
 from blockd.operations.filesystems import Filesystem, format_volume
 from computed.db import servers
 from core.errors import Refused
-from ringstack.cli.main import find_system_tools
+from ringstack.machine.privileges import find_system_tools
 from tests.support import nbd_tools
 from tests.support.compute_harness import IMAGE, ComputeHarness
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 
-from ringstack.cli.cloud import self_signed
+from ringstack.machine import self_signed
 
 NOW = dt.datetime.now(dt.UTC)
 

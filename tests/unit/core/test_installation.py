@@ -12,7 +12,7 @@ import pytest
 
 from core.errors import Corrupt, NotFound
 from core.installation import CONFIG, SECRETS, Installation
-from ringstack.cli.cloud.init_data_dir import install, new_secrets
+from ringstack.machine.init_data_dir import install, new_secrets
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ import msgspec
 from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
 from core.installation import Config, Installation
 from core.rpc.membership import Member
-from ringstack.cli.cloud.init_data_dir import install
-from ringstack.cli.cloud.ports import free_port
 from ringstack.cli.cluster.node import store_join_response
+from ringstack.machine.init_data_dir import install
+from ringstack.machine.ports import free_port
 from ringstack.noded import certificate_authority, join_token, primary, wire
 
 NOW_US = 1_000_000_000

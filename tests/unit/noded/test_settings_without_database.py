@@ -19,10 +19,10 @@ from core.rpc.mtls import Trust
 from core.settings.shared import NODE_SETTINGS
 from ringstack.apid.operate.shared_settings_checks import check_shared_settings
 from ringstack.cli.cloud.apply_settings import apply_settings, resolve
-from ringstack.cli.cloud.certificate_bundle import bundle_path
-from ringstack.cli.cloud.desired_config import desired_config
-from ringstack.cli.cloud.public_address import certificate_names, refresh_self_signed_certificate
-from ringstack.cli.cloud.self_signed import ensure_certificate
+from ringstack.machine.certificate import certificate_names, refresh_self_signed_certificate
+from ringstack.machine.certificate_bundle import bundle_path
+from ringstack.machine.desired_config import desired_config
+from ringstack.machine.self_signed import ensure_certificate
 from ringstack.noded import primary, wire
 from ringstack.noded.cluster_state.settings import joining
 from ringstack.noded.cluster_state.settings.primary_rows import PrimaryRows

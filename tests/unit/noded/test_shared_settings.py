@@ -20,9 +20,9 @@ from core.sql.database import Connection, Database
 from core.sql.schema_upgrade import migrate
 from ringstack.apid.operate.shared_settings_checks import check_shared_settings
 from ringstack.cli.cloud.apply_settings import resolve
-from ringstack.cli.cloud.desired_config import desired_config
-from ringstack.cli.cloud.self_signed import ensure_certificate
 from ringstack.cli.cloud.shared_settings import share_password
+from ringstack.machine.desired_config import desired_config
+from ringstack.machine.self_signed import ensure_certificate
 from ringstack.noded.cluster_state import documents
 from ringstack.noded.cluster_state.migrations import SCHEMA
 from ringstack.noded.cluster_state.settings import state

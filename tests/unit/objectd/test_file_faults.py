@@ -23,7 +23,7 @@ from objectd.index.memory import MemoryIndex
 from objectd.readonly import ReadOnlyDisk
 from objectd.rollback_marker import RollbackMarker
 from ring.store import RingStore, local_devices
-from ringstack.cli.cloud.init_data_dir import install
+from ringstack.machine.init_data_dir import install
 from tests.support.failing import failing
 from tests.unit.objectd.node import IDENTITY
 

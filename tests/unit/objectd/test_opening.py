@@ -22,7 +22,7 @@ from objectd.state import DeviceState, read_state, save_state
 from ring.build import build, build_all
 from ring.draft import Draft
 from ring.store import RingStore, local_devices
-from ringstack.cli.cloud.init_data_dir import install
+from ringstack.machine.init_data_dir import install
 from tests.model import rings
 from tests.support.small_disk import fill, small_disk
 from tests.support.virtual_time import World, run

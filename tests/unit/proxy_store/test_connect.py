@@ -9,7 +9,7 @@ from core.installation import Installation
 from core.real import RealEnv
 from ring.epoch import Epoch
 from ring.store import RingStore
-from ringstack.cli.cloud.init_data_dir import install
+from ringstack.machine.init_data_dir import install
 from store.connect import connect
 from tests.support.failing import failing
 

@@ -1,6 +1,6 @@
 """Detection and installation of the prerequisites for guests and their networks.
 
-`python -m ringstack.cli.cloud.compute_prerequisites` installs them on Debian and must run as root. `make
+`python -m ringstack.machine.compute_prerequisites` installs them on Debian and must run as root. `make
 setup` calls it.
 """
 
@@ -20,7 +20,7 @@ from pathlib import Path
 
 from core.errors import RingstackError
 from core.installation import AGENTS_SUFFIX, Installation
-from ringstack.cli.main import find_system_tools
+from ringstack.machine.privileges import find_system_tools
 
 INSTALLED_COMMAND = Path("/usr/local/bin/ringstack")  # Created by `make install`.
 PACKAGES = {  # Debian package of each program.

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from core.errors import Conflict
 from core.real import RealEnv
-from ringstack.cli.listener import listener_at
+from ringstack.machine.listener import listener_at
 
 EPHEMERAL_PORT_RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
 PORTS_MIN, PORTS_MAX = 10_000, 32_768

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from core.errors import Refused, RingstackError
 from core.installation import Installation
-from ringstack.cli.main import RootRequired
+from ringstack.machine.privileges import RootRequired
 
 
 def restore_owner(installation: Installation) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from core.installation import Installation
 from core.rpc.node_key import node_key
-from ringstack.cli.packaged import NOTIFY_SOCKET
+from ringstack.machine.packaged import NOTIFY_SOCKET
 
 
 def notify_ready() -> None:

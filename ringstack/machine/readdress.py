@@ -23,7 +23,7 @@ from ring.epoch import Epoch
 from ring.file import decode_epoch
 from ring.new_devices import next_address
 from ring.store import RingStore
-from ringstack.cli.listener import listener_at
+from ringstack.machine.listener import listener_at
 from ringstack.noded import controllers, wire
 from ringstack.noded.gossip import accept_membership, call_node
 

@@ -59,7 +59,7 @@ def is_self_signed(chain: bytes) -> bool:
 
 def write_bundle(installation: Installation) -> None:
     """Write the CA file from this node's files. Raises OSError and Corrupt."""
-    from ringstack.cli.cloud import self_signed  # Imports the certificate library.
+    from ringstack.machine import self_signed  # Imports the certificate library.
 
     others = _other_members(installation, installation.config())
     paths = [_cache_path(installation, member.name) for member in others]

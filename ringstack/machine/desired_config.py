@@ -22,11 +22,10 @@ from core.settings.node import NodeSettings
 from core.settings.shared import PROTECTIONS
 from ring.store import RingStore
 from ringstack.apid.services import COMPUTE, enabled_services
-from ringstack.cli.cloud import init_data_dir
-from ringstack.cli.cloud.metrics_port import check_metrics_address
-from ringstack.cli.cloud.optional_services import check_services_changeable
-from ringstack.cli.cloud.ports import check_ports_free
-from ringstack.cli.cluster import readdress
+from ringstack.machine import init_data_dir, readdress
+from ringstack.machine.metrics_port import check_metrics_address
+from ringstack.machine.optional_services import check_services_changeable
+from ringstack.machine.ports import check_ports_free
 from ringstack.settings.conversion import applied_values
 from ringstack.settings.desired import DesiredSettings
 from ringstack.settings.public_url import normalize_url
@@ -277,7 +276,7 @@ def check_changes(
         with _naming(desired, *keys):
             readdress.check_cluster_change(installation, config)
     if keys := changed("node", "zone"):
-        from ringstack.cli.cluster.rename import check_rename
+        from ringstack.machine.rename import check_rename
 
         with _naming(desired, *keys):
             check_rename(installation, config)

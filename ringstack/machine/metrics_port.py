@@ -15,8 +15,8 @@ import msgspec
 from core.errors import Conflict
 from core.installation import Config, Installation
 from core.settings.metrics import DEFAULT_PORT
-from ringstack.cli.cloud.ports import free_port
-from ringstack.cli.listener import listener_at
+from ringstack.machine.listener import listener_at
+from ringstack.machine.ports import free_port
 
 log = logging.getLogger("ringstack.supervisor")
 

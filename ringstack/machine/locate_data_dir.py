@@ -15,7 +15,7 @@ from pathlib import Path
 
 from core.errors import Conflict
 from core.installation import Installation
-from ringstack.cli import packaged
+from ringstack.machine import packaged
 
 DATA_DIR_VARIABLE = "RINGSTACK_DATA"
 # Default location of a new cloud, relative to the home directory.

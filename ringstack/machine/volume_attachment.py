@@ -23,7 +23,7 @@ from core.errors import Corrupt, Refused, Unavailable
 from core.installation import Installation
 from core.observability.log_files import open_for_append
 from core.real import make_directory, write_durably
-from ringstack.cli.packaged import as_root
+from ringstack.machine.packaged import as_root
 
 DEVICE_TIMEOUT_S = 15.0
 DETACH_TIMEOUT_S = 15.0
