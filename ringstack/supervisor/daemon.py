@@ -293,7 +293,7 @@ class Daemon:
         """
         lab = self._installation.data / LAB_DIRECTORY
         if self.spec.name == COMPUTE and lab.is_dir():
-            await self._run_cleanup("ringstack.cli.baremetal.machines", str(lab))
+            await self._run_cleanup("ringstack.baremetal_lab.machines", str(lab))
         if self.spec.cleanup:
             await self._run_cleanup(*self.spec.cleanup)
 

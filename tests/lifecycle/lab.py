@@ -15,7 +15,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from ringstack.cli.baremetal import emulators
+from ringstack.baremetal_lab import emulators
 from ringstack.image_builder import engine_image
 from ringstack.noded.database_cluster import packages as database_packages
 from sim.chaos.network import Network, ip

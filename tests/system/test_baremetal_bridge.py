@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pytest
 
+from ringstack.baremetal_lab import emulators
+from ringstack.baremetal_lab.machines import Lab, Machine, Model
 from ringstack.cli.api_client import OpenStack
-from ringstack.cli.baremetal import emulators, lab_resources
-from ringstack.cli.baremetal.machines import Lab, Machine, Model
+from ringstack.cli.baremetal import lab_resources
 from tests.support import tool_install
 from tests.support.metal_lab import metal_lab
 

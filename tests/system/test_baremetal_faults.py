@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from core.errors import Unavailable
-from ringstack.cli.baremetal.emulators import free_port
+from ringstack.baremetal_lab.emulators import free_port
 from tests.support.engine_cloud import until
 from tests.support.metal_lab import BOOT_TIMEOUT_S, NODES, MetalLab, metal_lab
 from tests.support.running_cloud import kill, wait_for_exit

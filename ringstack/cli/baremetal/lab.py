@@ -20,9 +20,10 @@ from core.installation import Installation
 from core.runtime.netns import host_namespace
 from networkd.plan import names
 from ringstack.apid.services import disabled_services, runs_guests
+from ringstack.baremetal_lab import emulators
+from ringstack.baremetal_lab.machines import HARDWARE, IPMI, REDFISH, Lab, Machine, Model
 from ringstack.cli.api_client import Body, OpenStack
-from ringstack.cli.baremetal import emulators, lab_resources
-from ringstack.cli.baremetal.machines import HARDWARE, IPMI, REDFISH, Lab, Machine, Model
+from ringstack.cli.baremetal import lab_resources
 from ringstack.cli.baremetal.ramdisk import publish_ramdisk
 from ringstack.cli.options import data_option, json_option
 from ringstack.image_builder.image import install_tools

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from core.errors import Conflict
 from core.runtime import command
 from networkd.plan import names
+from ringstack.baremetal_lab.machines import Machine
 from ringstack.cli.api_client import Body, OpenStack, poll_until
-from ringstack.cli.baremetal.machines import Machine
 from ringstack.cli.cloud.default_resources import free_network, used_networks
 
 NETWORK = "lab"

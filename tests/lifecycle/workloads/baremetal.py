@@ -12,7 +12,7 @@ from pathlib import Path
 import bcrypt
 import requests
 
-from ringstack.cli.baremetal import emulators
+from ringstack.baremetal_lab import emulators
 from sim.chaos.network import HUB_ADDRESS
 from tests.lifecycle.clients import TIMEOUT_S
 from tests.lifecycle.tenant import State, Tenant, new_secret

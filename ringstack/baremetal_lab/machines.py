@@ -3,7 +3,7 @@
 All files are in `DATA/lab`. The machines run in the cloud's host namespace, and join the bridge of
 the lab's network directly. The lab therefore changes no setting and adds no interface of its own.
 
-`python -m ringstack.cli.baremetal.machines DIRECTORY` powers the lab off when the cloud stops.
+`python -m ringstack.baremetal_lab.machines DIRECTORY` powers the lab off when the cloud stops.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from computed.agent.domain_xml import OVMF, contained, is_contained
 from computed.agent.libvirtd import Libvirtd
 from core.errors import Unavailable
 from core.real import write_durably
-from ringstack.cli.baremetal import emulators
+from ringstack.baremetal_lab import emulators
 
 REDFISH, IPMI = "redfish", "ipmi"
 CONTROLLERS = "controllers"

@@ -1,0 +1,1 @@
+"""Emulated physical machines and their management controllers."""
