@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from core.env import Env
+from store.log_objects import Objects
 from volume.keys import KeyStore
-from volume.objects import Objects
 from volume.recovery import Recovery
 from volume.state_store import StateStore
 from volume.tuning import Tuning

@@ -27,10 +27,10 @@ from core.errors import (
     copy_error,
 )
 from core.limits import INLINE_BYTES_MAX
+from store.log_objects import DATA_MARK, Objects
 from volume.branch import BranchRow, entry_name
 from volume.contract import Fenced, WriteCallback
 from volume.entry import END, Entry
-from volume.objects import DATA_MARK, Objects
 from volume.recovery import Recovery
 
 log = logging.getLogger("ringstack.volume")

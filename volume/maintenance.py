@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from core.errors import NotFound, RingstackError
 from core.jump_safe_clock import JumpSafeClock
+from store.log_objects import DISCARDED_MAX
 from volume.block_address import HOLE
 from volume.branch import BranchRow, branch_prefix, entry_name
 from volume.checkpointer import MAP_PREFIX, Checkpointer
@@ -27,7 +28,6 @@ from volume.entry import MOVE, Entry
 from volume.history import thinned, within_limit
 from volume.log import Log
 from volume.mover import Mover
-from volume.objects import DISCARDED_MAX
 from volume.reader import Reader
 from volume.recovery import RecoveredLog
 from volume.removal import clones_of

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from core.env import Env
 from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, Refused, UnknownOutcome
 from store.contract import Store
+from store.log_objects import StoreObjects
 from volume import removal
 from volume.branch import BranchRow, BranchTable
 from volume.cipher import BlockCipher
@@ -28,7 +29,6 @@ from volume.group_snapshot import Member, snapshot_group_pins
 from volume.keys import KeyStore, StoreKeys
 from volume.log_tail import LogEnd, find_end
 from volume.naming import ID, check_id, check_size
-from volume.objects import StoreObjects
 from volume.recovery import RecoveredLog
 from volume.revert_flatten import flatten, revert
 from volume.state import (

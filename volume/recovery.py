@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Sequence
 from typing import NamedTuple
 
 from core.errors import Corrupt, NotFound
+from store.log_objects import Objects, VolumeObject
 from volume.branch import BranchRow, BranchTable, entry_name
 from volume.checkpoint import (
     TRAILER_BYTES,
@@ -25,7 +26,6 @@ from volume.entry import END, Entry, decode_footer, footer_bytes
 from volume.extent_map import ExtentMap
 from volume.leaf import Leaf
 from volume.log_state import LogState
-from volume.objects import Objects, VolumeObject
 from volume.space_accounting import Ledger
 from volume.state import Checkpoint, CheckpointPart, VolumeState
 from volume.tuning import Tuning

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from core.errors import NotFound, PreconditionFailed, UnknownOutcome
-from volume.objects import Objects, VolumeObject
+from store.log_objects import Objects, VolumeObject
 from volume.state import VolumeState, decode_state, encode_state
 
 STATE = "state"

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from core.env import Buffer
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
-from volume.objects import VolumeObject
+from store.log_objects import VolumeObject
 
 UNKNOWN_OUTCOME_RATE = 0.02  # Fraction of changes with an unknown outcome.
 DELAY_S = 0.002
@@ -130,7 +130,7 @@ class LocalReader:
 
 
 class CrashObjects:
-    """In-memory implementation of `volume.objects.Objects`.
+    """In-memory implementation of `store.log_objects.Objects`.
 
     `expected` is called at every crash point. Without it, no points are recorded.
     """

@@ -14,12 +14,12 @@ from typing import NamedTuple
 from sim.block.crash import in_virtual_time
 from sim.block.crash_store import CrashObjects
 from sim.env import SimEnv
+from store.log_objects import VolumeObject
 from volume.context import create_context
 from volume.contract import BLOCK_BYTES
 from volume.entry import decode_footer, footer_bytes
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
-from volume.objects import VolumeObject
 from volume.tuning import DEFAULT_TUNING, Tuning
 
 TAIL_BYTES = 64 * 1024

@@ -14,7 +14,7 @@ from ringstack.services.queues.service import QueueService
 from ringstack.services.queues.storage.payload_cache import PayloadCache
 from ringstack.services.queues.storage.project_log import ACCOUNT
 from sim.cluster import ProxyNode
-from volume.objects import Objects, StoreObjects
+from store.log_objects import Objects, StoreObjects
 
 PROJECT = "project"
 MASTER_KEY = b"k" * 32

@@ -12,7 +12,7 @@ from ringstack.services.queues.engine.records import Entry, Message
 from ringstack.services.queues.engine.state import ProjectState
 from ringstack.services.queues.engine.transaction import Transaction
 from sim.injection import Patch, Patches, returning, skip
-from volume.shared_log import AppendResult, SharedLog
+from store.shared_log import AppendResult, SharedLog
 
 
 class Mutant(NamedTuple):

@@ -13,8 +13,8 @@ from ringstack.services.queues.main import create_apis
 from ringstack.services.queues.server import QueueServer
 from ringstack.services.queues.service import QueueService
 from ringstack.services.queues.sqs.move_tasks import MoveWorker
+from store.log_objects import StoreObjects
 from tests.support.console_objects import ConsoleObjectStore
-from volume.objects import StoreObjects
 
 
 class ConsoleQueues(QueueClient):

@@ -15,9 +15,9 @@ from ringstack.services.queues.engine.transaction import Transaction
 from ringstack.services.queues.service import QueueService
 from ringstack.services.queues.storage.project import Project
 from ringstack.services.queues.storage.project_log import ACCOUNT
+from store.log_objects import StoreObjects
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES
-from volume.objects import StoreObjects
 
 
 class QueueRing:

@@ -19,11 +19,11 @@ from core.rpc.queue_wire import ACCOUNT
 from ringstack.cli.cluster.rebalance import query_cluster
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
+from store.log_objects import StoreObjects
+from store.shared_log import entry_name
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
 from tests.system.admin_client import Admin
 from tests.system.nodes import wait_until
-from volume.objects import StoreObjects
-from volume.shared_log import entry_name
 
 pytestmark = pytest.mark.long
 TIMEOUT_S = 30

@@ -18,10 +18,10 @@ from core.real import RealEnv
 from core.rpc.queue_wire import ACCOUNT
 from store.cluster_store import ClusterStore
 from store.connect import connect
+from store.log_objects import StoreObjects
 from store.record import ListQuery
 from tests.support import load_clock
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
-from volume.objects import StoreObjects
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -17,7 +17,7 @@ from core.rpc.queue_logs import call_logs
 from ringstack.apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding
 from store.cluster_store import ClusterStore
 from store.connect import connect
-from volume.objects import StoreObjects
+from store.log_objects import StoreObjects
 
 QUEUE_TIMEOUT_S = 15.0
 GUIDE = "see RingstackDataUnreadable in docs/operations/monitoring.md"

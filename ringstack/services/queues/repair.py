@@ -31,8 +31,8 @@ from ringstack.services.queues.storage.project import Project
 from ringstack.services.queues.storage.project_log import SECRET_BYTES, ProjectLog
 from ringstack.services.queues.usage import JSON
 from store.concurrent import map_concurrently
-from volume.objects import DATA_MARK
-from volume.shared_log import CONCURRENT_READS, LIST_PAGE_SIZE, MANIFEST, entry_name, entry_number
+from store.log_objects import DATA_MARK
+from store.shared_log import CONCURRENT_READS, LIST_PAGE_SIZE, MANIFEST, entry_name, entry_number
 
 logger = logging.getLogger("ringstack.queue")
 

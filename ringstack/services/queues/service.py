@@ -26,9 +26,9 @@ from ringstack.services.queues.storage.payload_cache import PayloadCache
 from ringstack.services.queues.storage.project import Project
 from ringstack.services.queues.storage.project_log import Backend
 from ringstack.services.queues.throttle import Throttle
+from store import shared_log
 from store.concurrent import map_concurrently
-from volume import shared_log
-from volume.objects import Objects
+from store.log_objects import Objects
 
 log = logging.getLogger("ringstack.queue")
 

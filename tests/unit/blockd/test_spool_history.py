@@ -29,11 +29,11 @@ from core.errors import Full, RingstackError, Unavailable
 from sim.block.crash import SMALL_TUNING, in_virtual_time
 from sim.block.crash_store import CrashObjects, CrashPoint, StoreState
 from sim.env import SimEnv
+from store.log_objects import VolumeObject
 from volume.context import create_context
 from volume.contract import Attachment, WriteAcceptance
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
-from volume.objects import VolumeObject
 
 SECTOR = 512
 SECTORS = 8 * 12 + 3  # The last block is partial.

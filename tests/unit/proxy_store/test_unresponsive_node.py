@@ -9,13 +9,13 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from store.log_objects import StoreObjects
 from store.record import Draft, ListQuery
 from tests.unit.proxy_store.cloud import A, Cloud, object_name, on_cloud
 from volume.context import create_context
 from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
-from volume.objects import StoreObjects
 from volume.tuning import DEFAULT_TUNING
 
 LATENCY_MAX_S = 0.3

@@ -11,9 +11,9 @@ import pytest
 from core.errors import Corrupt, NotFound, OverQuota, Refused, UnknownOutcome
 from ringstack.services.queues.engine import identifiers, messages, queues
 from ringstack.services.queues.throttle import Throttled
+from store.shared_log import entry_name
 from tests.support.queue_engine import bodies, create_queue, delete, receive, send
 from tests.unit.queued.simulation import compact, simulated
-from volume.shared_log import entry_name
 
 
 def counts(project, name):

@@ -10,11 +10,11 @@ from core.errors import Unavailable
 from core.jump_safe_clock import JUMP_CONFIRM_S
 from ringstack.services.queues.engine import subscriptions
 from ringstack.services.queues.engine.records import Subscription
+from store.shared_log import entry_name
 from tests.support import sns_harness
 from tests.support.queue_engine import bodies, create_queue, receive, send
 from tests.unit.queued.simulation import compact, simulated
 from tests.unit.queued.subscriptions import URL, post, subscribe_to_queue
-from volume.shared_log import entry_name
 
 harness = sns_harness.harness
 MONTH_US = 30 * 86_400 * 10**6

@@ -18,9 +18,9 @@ from ringstack.services.queues.engine.records import Queue, Subscription
 from ringstack.services.queues.peers import Peers
 from ringstack.services.queues.repair import check, repair
 from ringstack.services.queues.server import QueueServer
+from store.shared_log import MANIFEST, entry_name
 from tests.support.queue_engine import bodies, create_queue, delete, receive, send
 from tests.unit.queued.simulation import compact, simulated
-from volume.shared_log import MANIFEST, entry_name
 
 
 async def damage(ring, name):

@@ -28,8 +28,8 @@ from core.rpc.queue_server import QueueCalls
 from proxy.queue_routing import queue_api_of
 from ringstack.services.queues import peers, usage
 from ringstack.services.queues.server import QueueServer
+from store.shared_log import entry_name
 from tests.support.queue_engine import QueueRing, create_queue, send
-from volume.shared_log import entry_name
 
 KEY = b"k" * 32
 PROJECT = "p"

@@ -11,11 +11,11 @@ from core.errors import UnknownOutcome
 from sim.block.crash import SMALL_TUNING, in_virtual_time
 from sim.block.crash_store import CrashObjects
 from sim.env import SimEnv
+from store.log_objects import VolumeObject
 from volume.context import create_context
 from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
-from volume.objects import VolumeObject
 
 B = BLOCK_BYTES
 

@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from core.errors import Refused
+from store.log_objects import ACCOUNT
 from store.record import ListQuery
 from tests.contract.volume_tuning import SMALL_TUNING
 from tests.model.memory_store import MemoryStore
@@ -15,7 +16,6 @@ from tests.support.virtual_time import World, run
 from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes, volumes_on
-from volume.objects import ACCOUNT
 
 RETENTION_S = 3600
 

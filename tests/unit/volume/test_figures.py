@@ -10,6 +10,7 @@ import pytest
 
 from core.real import RealEnv
 from sim.block.write_amplification import amplification
+from store.log_objects import ACCOUNT
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES
 from volume.block_address import address_of
@@ -17,7 +18,6 @@ from volume.contract import BLOCK_BYTES
 from volume.extent_map import ExtentMap
 from volume.keys import MemoryKeys
 from volume.manager import volumes_on
-from volume.objects import ACCOUNT
 from volume.state import encode_state
 from volume.tuning import DEFAULT_TUNING
 

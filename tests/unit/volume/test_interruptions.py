@@ -25,13 +25,13 @@ from core.errors import (
 )
 from sim.block.crash import SMALL_TUNING
 from sim.block.crash_store import Change, CrashObjects, StoreState
+from store.log_objects import VolumeObject
 from tests.support.virtual_time import World, run
 from volume import group_snapshot, removal
 from volume.context import create_context
 from volume.contract import BLOCK_BYTES, Fenced
 from volume.keys import StoreKeys
 from volume.manager import StoreVolumes
-from volume.objects import VolumeObject
 
 SIZE = 6 * BLOCK_BYTES
 OLD, NEW, ZEROS = b"o" * SIZE, b"n" * SIZE, bytes(SIZE)

@@ -9,11 +9,12 @@ import pytest
 
 from core.errors import Corrupt, NotFound, Unavailable, UnknownOutcome
 from sim.block.crash_store import StoredObject
+from store import shared_log
 from tests.support.failing import failing
 from tests.support.queue_engine import QueueRing
 from tests.support.virtual_time import World, run
 from tests.unit.volume.faulty_store import B, FaultyObjects, run_on_faulty_store
-from volume import keys, read_view, shared_log
+from volume import keys, read_view
 from volume.contract import Fenced
 from volume.disk import LogDisk
 from volume.manager import StoreVolumes

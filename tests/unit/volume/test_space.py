@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from core.errors import NotFound
 from core.real import RealEnv
 from ringstack.fsck.checker import Checker
+from store.log_objects import ACCOUNT
 from store.record import ListQuery
 from store.repair.throttle import Throttle
 from store.sweep.orphans import OrphanSweep
@@ -24,7 +25,6 @@ from volume import removal
 from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes, volumes_on
-from volume.objects import ACCOUNT
 from volume.state import VolumeState, next_state
 
 B = BLOCK_BYTES

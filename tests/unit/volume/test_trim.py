@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
+from store.log_objects import ACCOUNT
 from store.record import ListQuery
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES
@@ -17,7 +18,6 @@ from tests.support.virtual_time import World, run
 from volume.contract import Disk
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes, volumes_on
-from volume.objects import ACCOUNT
 from volume.tuning import DEFAULT_TUNING, MIB
 
 IDLE_S = 10

@@ -17,7 +17,7 @@ from ringstack.services.queues.engine.transaction import Transaction
 from ringstack.services.queues.storage.project import Project
 from ringstack.services.queues.storage.project_log import LogPosition
 from store.concurrent import map_concurrently
-from volume.shared_log import entry_number
+from store.shared_log import entry_number
 
 # These bound the part of the log that a restart replays.
 TAIL_ENTRIES_MAX = 1500

@@ -1,6 +1,6 @@
 """A project's log on the ring, and this process's copy of the state that it describes.
 
-The log is a `volume.shared_log` whose manifest is a checkpoint of the state.
+The log is a `store.shared_log` whose manifest is a checkpoint of the state.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from ringstack.services.queues.engine.state import ProjectState
 from ringstack.services.queues.engine.transaction import Transaction
 from ringstack.services.queues.storage import codec
 from ringstack.services.queues.storage.payload_cache import PayloadCache, Payloads
-from volume.objects import Objects
-from volume.shared_log import AppendResult, SharedLog, entry_name, entry_number
+from store.log_objects import Objects
+from store.shared_log import AppendResult, SharedLog, entry_name, entry_number
 
 ACCOUNT = queue_wire.ACCOUNT
 SECRET_BYTES = 32

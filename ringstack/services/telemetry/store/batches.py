@@ -28,7 +28,7 @@ from core.telemetry.batches import digest
 from ringstack.services.telemetry.contract import SignedBatch
 from store.concurrent import map_concurrently
 from store.contract import Store
-from volume.objects import StoreObjects
+from store.log_objects import StoreObjects
 
 log = logging.getLogger("ringstack.meter")
 

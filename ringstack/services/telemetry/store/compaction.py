@@ -35,8 +35,8 @@ from ringstack.services.telemetry.store.reader import (
     decode_chunk,
 )
 from store.concurrent import map_concurrently
-from volume.objects import Objects
-from volume.shared_log import LOG, entry_name
+from store.log_objects import Objects
+from store.shared_log import LOG, entry_name
 
 log = logging.getLogger("ringstack.meter")
 

@@ -1,7 +1,7 @@
 """The log and manifest of the point store, consistent across all processes.
 
 `append` returns once the entry is durable and visible. A view includes every entry whose `append`
-returned, in any process, before the view was requested. `volume.shared_log` has the protocol.
+returned, in any process, before the view was requested. `store.shared_log` has the protocol.
 Writing an entry twice is harmless, so a writer that is unsure of the outcome writes it again.
 """
 
@@ -21,8 +21,8 @@ from ringstack.services.telemetry.store import manifest as manifests
 from ringstack.services.telemetry.store.entry import Entry, MetricPoints
 from ringstack.services.telemetry.store.head import Head, Recent, recent_of
 from ringstack.services.telemetry.store.manifest import Manifest, Run
-from volume.objects import Objects
-from volume.shared_log import AppendResult, SharedLog
+from store.log_objects import Objects
+from store.shared_log import AppendResult, SharedLog
 
 log = logging.getLogger("ringstack.meter")
 

@@ -26,7 +26,7 @@ from ringstack.services.telemetry.store.reader import (
     decode_chunk,
 )
 from store.contract import Store
-from volume.objects import StoreObjects
+from store.log_objects import StoreObjects
 
 READ_POINTS_MAX = 5_000_000  # Per read: 80 MB.
 # Limit on points in memory while blocks cannot be written.

@@ -19,7 +19,7 @@ from ringstack.services.telemetry.store.block import Chunk, Column, Index, Index
 from ringstack.services.telemetry.store.journal import CONTAINER
 from ringstack.services.telemetry.store.manifest import BlockRef, Run
 from store.concurrent import map_concurrently
-from volume.objects import Objects, VolumeObject
+from store.log_objects import Objects, VolumeObject
 
 INDEX_BYTES_MAX = 16 * MIB
 INDEX_OVERHEAD_BYTES = 1024  # Memory overhead of an index beyond its raw bytes.

@@ -22,7 +22,7 @@ from typing import Generic, Protocol, TypeVar
 
 from core.errors import Corrupt, NotFound, PreconditionFailed
 from store.concurrent import map_concurrently
-from volume.objects import DATA_MARK, Objects, VolumeObject
+from store.log_objects import DATA_MARK, Objects, VolumeObject
 
 log = logging.getLogger("ringstack.log")
 
