@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from store.history.versions import ATTRIBUTE as VERSIONING
 from store.record import Draft, ObjectName, ObjectRecord, ObjectRow
-from store.versions import ATTRIBUTE as VERSIONING
 
 ARCHIVE = "swift:archive"  # Container attribute that holds an `Archive`.
 STACK, HISTORY = "stack", "history"

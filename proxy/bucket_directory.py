@@ -28,7 +28,7 @@ class BucketLocation(NamedTuple):
     """A resolved bucket: its account, attributes and container name.
 
     The request is bound to this bucket, and cannot reach a later one of the same name (see
-    `store.container_pins`).
+    `store.container.container_pins`).
     """
 
     account: str

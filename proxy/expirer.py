@@ -4,7 +4,7 @@ Reads already treat expired objects as deleted. Expiry updates listings and stat
 the space. It works on registers, so it needs no object names. Devices report expired registers, and
 each is replaced by a tombstone if it is still the expired version.
 
-The same mechanism releases replaced blobs that a proxy has queued (`store.reaper`). It also
+The same mechanism releases replaced blobs that a proxy has queued (`store.objects.reaper`). It also
 finishes container deletions and removes parts without an upload (`store.purge`), and cleans up
 after abandoned splits (`store.split`).
 """
@@ -21,9 +21,9 @@ from objectd import wire
 from store import names
 from store.cluster import Cluster, Target
 from store.cluster_store import ClusterStore
+from store.objects.reaper import RETIRED_RANGE
 from store.purge import DELETED_RANGE
-from store.reaper import RETIRED_RANGE
-from store.register_types import Register
+from store.register.register_types import Register
 from store.split.splitter import CLEANUP_RANGE
 
 log = logging.getLogger("ringstack.expirer")
@@ -59,7 +59,7 @@ async def expire_device(
 ) -> int:
     """Delete the registers that one device reports as expired at `now_s`, and return the count.
 
-    With `early`, process only the queue of replaced blobs (`store.reaper`). When space is low, the
+    With `early`, process only the queue of replaced blobs (`store.objects.reaper`). When space is low, the
     caller sets `early` and passes a future `now_s` to release those blobs sooner.
     """
     deleted = 0

@@ -56,7 +56,7 @@ from store.cached_read import CachedReads
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from store.contract import Store
-from store.record_cache import RecordCache
+from store.register.record_cache import RecordCache
 from store.shards import ShardLimits
 
 CONNECT_TIMEOUT_S = 3.0  # Wait for devices that may be down. After that, requests bypass them.

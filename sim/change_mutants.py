@@ -9,10 +9,11 @@ from msgspec.structs import replace
 
 from objectd import wire
 from sim.injection import Patch, Patches, skip
-from store import envelope, pending_changes, register_types, registers
+from store import envelope, pending_changes
 from store.changes import backlog
 from store.changes.delivery import Delivery
 from store.changes.recorder import ChangeRecorder
+from store.register import register_types, registers
 
 Original = Callable[..., Any]
 

@@ -29,17 +29,17 @@ from sim.storage import (
 )
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
-from store.paged_history import PAGE_ENTRIES
+from store.history.paged_history import PAGE_ENTRIES
+from store.history.versions import LONG_BYTES
 from store.rebalance.conductor import Conductor, Progress, run_conductor
-from store.record_cache import RecordCache
-from store.registers import Registers
+from store.register.record_cache import RecordCache
+from store.register.registers import Registers
 from store.repair.agent import Agent, PassResult, heal, run_repair_pass
 from store.repair.registers import CompareSchedule
 from store.repair.throttle import Throttle
 from store.shards import ShardLimits
 from store.sweep.orphans import OrphanSweep, SweepResult
 from store.sweep.tombstones import ReclaimResult, TombstoneSweep
-from store.versions import LONG_BYTES
 
 REPAIR_INTERVAL_S = 1.0
 SWEEP_INTERVAL_S = 0.7

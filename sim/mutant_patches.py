@@ -19,21 +19,22 @@ from ring.device import Device
 from sim import change_mutants, split_mutants
 from sim.env import SimEnv
 from sim.injection import Patch, Patches, returning, skip
-from store import reaper, record_cache, registers
 from store.cluster import Placement, Replicas, Target
 from store.cluster_store import ClusterStore
-from store.containers import Containers
+from store.container.containers import Containers
 from store.envelope import Envelope
+from store.history.paged_history import PagedHistory
 from store.majority import simple_majority
-from store.object_records import ObjectRecords
-from store.paged_history import PagedHistory
-from store.propose import QuorumValue
+from store.objects import reaper
+from store.objects.object_records import ObjectRecords
 from store.purge import Purge
 from store.rebalance.catchup import CatchUp
 from store.record import ObjectRecord
-from store.record_cache import RecordCache, Sample
-from store.register_read import RegisterReader
-from store.register_types import MutationResult
+from store.register import record_cache, registers
+from store.register.propose import QuorumValue
+from store.register.record_cache import RecordCache, Sample
+from store.register.register_read import RegisterReader
+from store.register.register_types import MutationResult
 from store.repair.tracker import TableTracker
 from store.round import Replies
 from store.sweep import tombstones

@@ -47,10 +47,10 @@ from sim.uploads import Uploader
 from sim.workload import ACCOUNT, CONTAINERS, Client, InvariantViolation, choose_keys, read_etag
 from store import names
 from store.cluster_store import ClusterStore
+from store.history.versions import LONG_BYTES
 from store.layout import layout_of_piece
 from store.record import ListQuery, ObjectName
 from store.sweep.tombstones import MAX_BALLOT
-from store.versions import LONG_BYTES
 
 CLIENTS = 5
 OPERATIONS = 30

@@ -10,12 +10,14 @@ import msgspec
 from core.errors import NotFound
 from objectd import split_wire, wire
 from sim.injection import Patch, Patches, returning, skip
-from store import envelope, object_records, ranges, shards
+from store import envelope, shards
 from store.changes.recorder import ChangeRecorder
 from store.cluster import Replicas
-from store.containers import Containers
+from store.container.containers import Containers
 from store.majority import Majority
+from store.objects import object_records
 from store.record import ContainerRecord, Shard, Split
+from store.register import ranges
 from store.split import copy, splitter
 from store.split.copy import Children, RangeCopy
 from store.split.splitter import Cleanup, Splitter

@@ -20,9 +20,9 @@ from sim.versions import ENABLE, LIST, LOCKED, MARKER, NEWER_KEPT, REMOVE
 from sim.workload import ACCOUNT, OPERATION_TIMEOUT_S, InvariantViolation, iter_chunks
 from store import object_lock
 from store.cluster_store import ClusterStore
-from store.paged_history import PAGE_ENTRIES
+from store.history.paged_history import PAGE_ENTRIES
+from store.history.versions import ATTRIBUTE, ENABLED
 from store.record import Draft, ListQuery, ObjectName
-from store.versions import ATTRIBUTE, ENABLED
 
 CONTAINER = "versions"
 KEYS = tuple(ObjectName(ACCOUNT, CONTAINER, f"kept{number}") for number in range(2))

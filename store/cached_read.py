@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from store.blobs import Blobs
-from store.containers import Containers
+from store.blob.blobs import Blobs
+from store.container.containers import Containers
 from store.record import Extent
-from store.record_cache import RecordCache
-from store.register_types import Register, StoredRecord
+from store.register.record_cache import RecordCache
+from store.register.register_types import Register, StoredRecord
 
 
 class CachedReads:

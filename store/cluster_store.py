@@ -15,16 +15,15 @@ from core.errors import Refused, RingstackError
 from core.limits import INLINE_BYTES_MAX, MANIFEST_ENTRIES_MAX
 from objectd import wire
 from ring.policy import Policy
-from store import names, versions
-from store.batch_read import ByteRange
-from store.blobs import Blobs
-from store.body import BodyWriter, StoredBody, read_extents, read_inline
+from store import names
+from store.blob.batch_read import ByteRange
+from store.blob.blobs import Blobs
 from store.cached_read import CachedReads
 from store.capacity import LOW_SPACE_DELAY_S, Capacity
 from store.changes.recorder import ChangeRecorder
 from store.cluster import Cluster
-from store.composition import inline_body, manifest_of
-from store.containers import ContainerHandle, Containers, find_policy
+from store.container.containers import ContainerHandle, Containers, find_policy
+from store.container.shard_listing import as_object_page, object_page
 from store.contract import (
     PRUNE_VERSIONS_MAX,
     AttributeChange,
@@ -35,28 +34,31 @@ from store.contract import (
     LocalReader,
     VersionDelete,
 )
-from store.decision import (
+from store.history import versions
+from store.history.paged_history import PAGE_ENTRIES
+from store.objects.body import BodyWriter, StoredBody, read_extents, read_inline
+from store.objects.composition import inline_body, manifest_of
+from store.objects.decision import (
     DeleteMutation,
     NothingRemoved,
     PruneMutation,
     PutMutation,
     RemoveVersionsMutation,
 )
-from store.object_records import (
+from store.objects.object_records import (
     ObjectRecords,
     no_object,
     overflow_name_of,
     register_of,
 )
-from store.object_update import update_metadata
-from store.page_store import PageStore
-from store.paged_history import PAGE_ENTRIES
+from store.objects.object_update import update_metadata
+from store.objects.page_store import PageStore
+from store.objects.policy_transition import PolicyTransition
+from store.objects.reader_leases import ReaderLeases
+from store.objects.reaper import DELAY_S, Reaper
+from store.objects.version_listing import VersionListing
 from store.pending_changes import Kind
-from store.policy_transition import PolicyTransition
 from store.purge import Purge
-from store.ranges import Ranges
-from store.reader_leases import ReaderLeases
-from store.reaper import DELAY_S, Reaper
 from store.record import (
     OBJECTS,
     AccountInfo,
@@ -72,15 +74,14 @@ from store.record import (
     StoredObject,
     VersionSummary,
 )
-from store.record_cache import RecordCache
-from store.register_types import MutationResult, Register, unchanged_record
-from store.registers import Registers
-from store.shard_listing import as_object_page, object_page
+from store.register.ranges import Ranges
+from store.register.record_cache import RecordCache
+from store.register.register_types import MutationResult, Register, unchanged_record
+from store.register.registers import Registers
 from store.shards import ShardLimits
 from store.split.merge_monitor import MergeMonitor
 from store.split.monitor import ShardMonitor
 from store.split.splitter import Splitter
-from store.version_listing import VersionListing
 
 
 class ClusterStore:

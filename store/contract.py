@@ -195,7 +195,7 @@ class Store(Protocol):
 
         The versions of a key come newest first, or oldest first with `query.reverse`. `after`
         resumes within the key `query.marker` after that version ID, which may have been deleted
-        since (see `store.version_order`).
+        since (see `store.history.version_order`).
 
         Raises:
             NotFound: The container does not exist (NoSuchContainer).

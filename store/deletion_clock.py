@@ -16,8 +16,8 @@ from core.errors import RingstackError
 from core.jump_safe_clock import JUMP_CONFIRM_S, SECOND_US, JumpSafeClock
 from store import names
 from store.record import ObjectRecord
-from store.register_types import NewRecord, Register, StoredRecord
-from store.registers import Registers
+from store.register.register_types import NewRecord, Register, StoredRecord
+from store.register.registers import Registers
 
 log = logging.getLogger("ringstack.expirer")
 

@@ -27,7 +27,7 @@ from store.record import (
     Versions,
     VersionSummary,
 )
-from store.register_types import NewRecord
+from store.register.register_types import NewRecord
 
 COMPRESS_ABOVE_EXTENTS = 20_000
 PART_CHECK_S = 86_400  # Delay before checking whether a part's owner still exists.

@@ -20,13 +20,14 @@ import xxhash
 
 from core.errors import Full, NotFound, RingstackError
 from core.limits import LISTING_LIMIT_MAX
-from store import envelope, names, versions
+from store import envelope, names
 from store.concurrent import map_concurrently
-from store.containers import ContainerHandle, Containers
-from store.page_store import PageStore
-from store.paged_history import PagedHistory, reference_to
-from store.ranges import Ranges
-from store.reaper import Reaper
+from store.container.containers import ContainerHandle, Containers
+from store.container.resumable import ResumableWrites
+from store.history import versions
+from store.history.paged_history import PagedHistory, reference_to
+from store.objects.page_store import PageStore
+from store.objects.reaper import Reaper
 from store.record import (
     PARTS,
     UPLOADS,
@@ -37,9 +38,9 @@ from store.record import (
     PageRef,
     Summary,
 )
-from store.register_types import NewRecord, Register, StoredRecord, unchanged_record
-from store.registers import Registers
-from store.resumable import ResumableWrites
+from store.register.ranges import Ranges
+from store.register.register_types import NewRecord, Register, StoredRecord, unchanged_record
+from store.register.registers import Registers
 
 log = logging.getLogger("ringstack.store")
 

@@ -42,7 +42,7 @@ from proxy.encryption.key_wrapper import KeyWrapper, customer_key_binding, key_r
 from proxy.encryption.master_keys import MasterKeys, NamedKeys
 from proxy.encryption.view import Part, SseParameters, View
 from store.contract import Change, Check, Finish, LocalReader, Store
-from store.decision import source_changed, source_unchanged_check
+from store.objects.decision import source_changed, source_unchanged_check
 from store.record import (
     PARTS,
     UPLOADS,

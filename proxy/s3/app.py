@@ -81,7 +81,7 @@ from proxy.s3.storage_class import PolicyByClass
 from proxy.s3.versioning import marker_headers
 from proxy.s3.xml import error_document
 from proxy.traffic import BUCKET_CONTEXT_KEY
-from store import container_pins
+from store.container import container_pins
 from store.contract import Deleted, Store
 
 log = logging.getLogger("ringstack.s3")

@@ -22,8 +22,8 @@ from proxy.s3.continuation_token import decode_token, encode_token
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.xml import document, element, optional
 from store import object_lock
+from store.history.versions import ATTRIBUTE, ENABLED
 from store.record import ContainerRecord, ListQuery
-from store.versions import ATTRIBUTE, ENABLED
 
 BUCKETS_MAX = 10_000
 _NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]\Z")

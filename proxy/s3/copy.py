@@ -39,9 +39,9 @@ from proxy.s3.source import Source, open_source
 from proxy.s3.versioning import format_version_id, parse_version_id, version_headers
 from proxy.s3.xml import document, element
 from proxy.snapshot import Snapshot
-from store.decision import source_unchanged_check
+from store.history.versions import ATTRIBUTE as VERSIONING
+from store.objects.decision import source_unchanged_check
 from store.record import STORAGE_CLASS, BodyDigest, Draft, ObjectName, StoredObject
-from store.versions import ATTRIBUTE as VERSIONING
 
 COPY = "COPY"
 REPLACE = "REPLACE"

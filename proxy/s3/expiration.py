@@ -34,9 +34,10 @@ from proxy.s3.multipart import abort_upload
 from proxy.s3.route import Target
 from proxy.s3.sigv4 import Verified
 from proxy.s3.storage_class import PolicyByClass
-from store import container_pins
 from store.concurrent import map_concurrently
+from store.container import container_pins
 from store.contract import PRUNE_VERSIONS_MAX, Store
+from store.history.versions import ATTRIBUTE
 from store.record import (
     OBJECTS,
     STORAGE_CLASS,
@@ -47,7 +48,6 @@ from store.record import (
     ObjectRecord,
     ObjectRow,
 )
-from store.versions import ATTRIBUTE
 
 log = logging.getLogger("ringstack.lifecycle")
 

@@ -12,8 +12,8 @@ from proxy.s3.object import may_bypass
 from proxy.s3.source import read_object
 from proxy.s3.versioning import version_of
 from store import object_lock as store_lock
+from store.history.versions import ATTRIBUTE, ENABLED
 from store.record import Draft, ObjectRecord
-from store.versions import ATTRIBUTE, ENABLED
 
 
 async def get_object_lock_configuration(call: Call) -> Response:

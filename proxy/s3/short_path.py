@@ -29,11 +29,12 @@ from proxy.s3.call import http_date
 from proxy.s3.lifecycle import expiration_headers
 from proxy.s3.object import add_checksum_headers, wants_checksum
 from proxy.traffic import BUCKET_CONTEXT_KEY
-from store import object_lock, versions
+from store import object_lock
 from store.cached_read import CachedReads
-from store.decision import stored_record
+from store.history import versions
+from store.objects.decision import stored_record
 from store.record import OBJECTS, Extent, ObjectRecord
-from store.register_types import Register
+from store.register.register_types import Register
 
 BODY_BYTES_MAX = 64 * KIB
 DESCRIPTIONS_MAX = 16_384

@@ -12,9 +12,10 @@ from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.listing import NameEncoder, limit_of, name_encoder_of
 from proxy.s3.storage_class import STANDARD
 from proxy.s3.xml import document, element, escape, optional
-from store import object_lock, version_order
+from store import object_lock
+from store.history import version_order
+from store.history.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED
 from store.record import ListQuery, ObjectRecord, VersionPage, VersionRow, VersionSummary
-from store.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED
 
 _STATES = {"Enabled": ENABLED, "Suspended": SUSPENDED}
 _STATE_NAMES = {state: text for text, state in _STATES.items()}

@@ -40,7 +40,7 @@ from proxy.swift.errors import HTML, TEXT, SwiftError, response_of, status_page
 from proxy.swift.names import parse_path
 from proxy.swift.query import parse_query
 from proxy.traffic import BUCKET_CONTEXT_KEY
-from store import container_pins
+from store.container import container_pins
 from store.contract import Store
 
 log = logging.getLogger("ringstack.swift")

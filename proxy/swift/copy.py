@@ -32,7 +32,7 @@ from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date
 from proxy.swift.version import read_version
 from proxy.swift.versioning import version_headers, version_of
-from store.decision import source_unchanged_check
+from store.objects.decision import source_unchanged_check
 from store.record import BodyDigest, Draft, ObjectName, StoredObject
 
 TRIES_MAX = 5

@@ -34,9 +34,9 @@ from proxy.swift.object_response import SINGLE_WRITE_BYTES_MAX, Source, deliver
 from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date, x_timestamp
 from store.contract import Check
+from store.history.versions import ATTRIBUTE as VERSIONING
 from store.object_lock import BUCKET as LOCKING
 from store.record import BodyDigest, Draft, ObjectRecord, StoredObject
-from store.versions import ATTRIBUTE as VERSIONING
 
 MANIFEST_IS_FIXED = (
     "POST cannot add, change or remove X-Object-Manifest in a versioned container, because "

@@ -23,8 +23,8 @@ from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date
 from proxy.swift.versioning import format_version_id, version_of
 from store.contract import Check
+from store.history.versions import ATTRIBUTE, NULL
 from store.record import ObjectName, ObjectRecord, StoredObject
-from store.versions import ATTRIBUTE, NULL
 
 TAGS = "s3:tags"
 

@@ -18,8 +18,8 @@ from proxy.swift.listing import object_entries
 from proxy.swift.names import check_container, decode
 from proxy.swift.query import is_true
 from store import object_lock
+from store.history.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED
 from store.record import ObjectRecord, ObjectRow, Summary, VersionRow, VersionSummary
-from store.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED
 
 LISTING = "versions"
 PARAMETER = "version-id"

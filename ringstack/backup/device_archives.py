@@ -27,10 +27,10 @@ from ringstack.fsck.offline import identity_in, lock_device, open_read_only
 from ringstack.fsck.scratch_index import MemoryBudget
 from ringstack.noded.backup.destinations import ACCOUNT, CONTAINER
 from store import names
-from store.blobs import Blobs
-from store.body import read_extents
+from store.blob.blobs import Blobs
 from store.cluster import Cluster
 from store.envelope import NIL, decode_envelope
+from store.objects.body import read_extents
 from store.record import OBJECTS, ObjectRecord
 
 CONNECT_TIMEOUT_S = 10.0

@@ -11,7 +11,7 @@ from ringstack.fsck.findings import Report
 from store import envelope, names
 from store.cluster import Cluster, Target
 from store.cluster_store import ClusterStore
-from store.register_types import Register
+from store.register.register_types import Register
 from store.repair.peers import call_for_body
 
 PAGE_SIZE = 1_000

@@ -27,7 +27,7 @@ from sim import history as h
 from sim.chaos.workload import SIZES, TIMEOUT_S, Endpoints, log_in
 from sim.history import History, Operation
 from sim.versions import BLIND_REMOVE, ENABLE, LIST, LOCKED, MARKER, NEWER_KEPT
-from store.paged_history import PAGE_ENTRIES
+from store.history.paged_history import PAGE_ENTRIES
 
 CONTAINER = "versions"
 KEYS = 12

@@ -16,10 +16,10 @@ from store import envelope, names
 from store.changes import backlog as backlogs
 from store.changes.backlog import PAGE_CHANGES, Address, Backlog, BacklogStatus, Change, Page
 from store.concurrent import map_concurrently
-from store.ranges import Ranges
 from store.record import ListQuery, ObjectRecord
-from store.register_types import NewRecord, Register, StoredRecord
-from store.registers import Registers
+from store.register.ranges import Ranges
+from store.register.register_types import NewRecord, Register, StoredRecord
+from store.register.registers import Registers
 
 log = logging.getLogger("ringstack.changes")
 

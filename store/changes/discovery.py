@@ -10,7 +10,7 @@ from objectd import change_wire, wire
 from store import envelope
 from store.cluster import Cluster, Target
 from store.pending_changes import ChangeList
-from store.ranges import MOVED_TRIES, raise_if_stale
+from store.register.ranges import MOVED_TRIES, raise_if_stale
 from store.round import Round
 
 PAGE_ROWS = 500

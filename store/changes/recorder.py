@@ -17,18 +17,20 @@ from itertools import islice
 from core.ballot import clock_of
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from objectd import wire
-from store import container_pins, pending_changes
+from store import pending_changes
 from store.changes import discovery
 from store.changes.backlog import Address, BacklogStatus, Change
 from store.changes.backlog_store import BacklogStore
 from store.changes.delivery import Delivery, Receiver
 from store.cluster import Cluster, Target
 from store.concurrent import map_concurrently
-from store.containers import ContainerHandle, Containers
+from store.container import container_pins
+from store.container.containers import ContainerHandle, Containers
+from store.container.resumable import ResumableWrites
 from store.pending_changes import ChangeList, ObjectChange, PendingChange, Selection
-from store.ranges import Ranges
 from store.record import OBJECTS, ObjectName
-from store.register_types import (
+from store.register.ranges import Ranges
+from store.register.register_types import (
     Decide,
     MutationResult,
     NewRecord,
@@ -36,8 +38,7 @@ from store.register_types import (
     StoredRecord,
     unchanged_record,
 )
-from store.registers import Registers
-from store.resumable import ResumableWrites
+from store.register.registers import Registers
 
 log = logging.getLogger("ringstack.changes")
 

@@ -28,8 +28,8 @@ from core.rpc.frame import Frame
 from objectd import maintenance_wire, wire
 from ring.epoch import Epoch
 from store.cluster import Cluster, Target
-from store.register_types import Register
-from store.registers import Registers
+from store.register.register_types import Register
+from store.register.registers import Registers
 from store.repair.peers import call_with_timeout, newest_common_floor, share_generation
 from store.repair.throttle import Throttle
 

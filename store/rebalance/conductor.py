@@ -27,7 +27,7 @@ from ring.file import encode_epoch
 from store.cluster import Cluster
 from store.rebalance.catchup import CatchUp, moving_partitions
 from store.rebalance.measure import Movement, movement
-from store.registers import Registers
+from store.register.registers import Registers
 from store.repair.peers import call_with_timeout
 from store.repair.plan import DeviceSummary
 from store.repair.tables import fetch_all, pause_s_after

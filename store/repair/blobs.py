@@ -20,7 +20,7 @@ from functools import cached_property
 from core.errors import Corrupt, Full, Unavailable
 from objectd import maintenance_wire, wire
 from ring.policy import Policy
-from store.blobs import Blobs
+from store.blob.blobs import Blobs
 from store.cluster import Cluster, Target
 from store.layout import FULL_COPY, layout_of_piece
 from store.record import Extent

@@ -20,8 +20,8 @@ from core.errors import Unavailable
 from core.rpc.frame import Frame
 from objectd import maintenance_wire, wire
 from store.cluster import Cluster, Target
-from store.register_types import Register
-from store.registers import Registers
+from store.register.register_types import Register
+from store.register.registers import Registers
 from store.repair.peers import (
     call_for_body,
     call_with_timeout,

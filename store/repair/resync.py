@@ -21,8 +21,8 @@ from core.limits import MUTATION_DEADLINE_S
 from objectd import maintenance_wire, wire
 from store.cluster import Cluster, Target
 from store.rebalance.catchup import CatchUp, PartitionMove, QuorumNotReady, Rows
-from store.register_types import Register
-from store.registers import Registers
+from store.register.register_types import Register
+from store.register.registers import Registers
 from store.repair.peers import call_for_body
 from store.repair.throttle import Throttle
 

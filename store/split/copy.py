@@ -24,11 +24,12 @@ from core.errors import Full, Moved, Unavailable
 from core.rpc.frame import Frame
 from objectd import split_wire, wire
 from objectd.split_wire import Record
-from store import envelope, names, propose
+from store import envelope, names
 from store.cluster import Cluster, Replicas
 from store.concurrent import map_concurrently
 from store.majority import Majority
-from store.ranges import raise_if_stale
+from store.register import propose
+from store.register.ranges import raise_if_stale
 from store.round import Round, preferred_replicas
 from store.split.load import fetch_loads
 

@@ -13,10 +13,11 @@ from collections.abc import Sequence
 
 from core.errors import NotFound, RingstackError
 from objectd.split_wire import Load
-from store import container_pins, shards
+from store import shards
 from store.cluster import Cluster
 from store.concurrent import map_concurrently
-from store.containers import Containers
+from store.container import container_pins
+from store.container.containers import Containers
 from store.record import Shard
 from store.shards import ShardLimits
 from store.split.load import measure_size

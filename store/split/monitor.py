@@ -12,7 +12,7 @@ import logging
 from core.errors import RingstackError
 from store import shards
 from store.cluster import Cluster
-from store.containers import ContainerHandle
+from store.container.containers import ContainerHandle
 from store.record import OBJECTS, ObjectName
 from store.shards import ShardLimits
 from store.split.load import measure_range

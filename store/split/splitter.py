@@ -32,10 +32,10 @@ from objectd import wire
 from store import envelope, names, shards
 from store.cluster import Cluster
 from store.concurrent import map_concurrently
-from store.containers import Containers
+from store.container.containers import Containers
 from store.record import ContainerRecord, ObjectRecord, Split
-from store.register_types import NewRecord, Register
-from store.registers import Registers
+from store.register.register_types import NewRecord, Register
+from store.register.registers import Registers
 from store.shards import MAP_BYTES_MAX, ShardLimits
 from store.split.copy import Children, RangeCopy
 from store.split.load import fetch_loads

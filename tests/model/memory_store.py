@@ -19,7 +19,6 @@ import msgspec
 from core.env import Buffer
 from core.errors import Conflict, NotFound, PreconditionFailed, Refused, RingstackError
 from ring.policy import Policy
-from store import version_order
 from store.contract import (
     PRUNE_VERSIONS_MAX,
     AttributeChange,
@@ -30,6 +29,8 @@ from store.contract import (
     Finish,
     VersionDelete,
 )
+from store.history import version_order
+from store.history.versions import is_removed_by_expiry, only_versions
 from store.names import check_names, version_summary
 from store.object_lock import (
     check_change,
@@ -61,7 +62,6 @@ from store.record import (
     VersionRow,
     Versions,
 )
-from store.versions import is_removed_by_expiry, only_versions
 
 
 class Entry(NamedTuple):

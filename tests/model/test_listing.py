@@ -22,8 +22,8 @@ from objectd.index.memory import MemoryIndex
 from objectd.index.rows import RegisterRow
 from objectd.log.record import LogPosition
 from store.majority import Majority, simple_majority
-from store.ranges import ListedRow, _Merge
 from store.record import ListQuery
+from store.register.ranges import ListedRow, _Merge
 from tests.model.memory_store import select_rows
 from tests.support.virtual_time import World, run
 

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from core.limits import INLINE_BYTES_MAX, STRIPE_BYTES
 from ring.policy import Policy
-from store.blobs import WrittenBlob
-from store.body import BodyWriter, read_extents, slice_extents
+from store.blob.blobs import WrittenBlob
+from store.objects.body import BodyWriter, read_extents, slice_extents
 from store.record import Extent, stripe_id
 from tests.support.virtual_time import World, run
 

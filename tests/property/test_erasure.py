@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from core.errors import Refused
 from ring.policy import Policy
-from store.erasure import CODECS, codec_of
+from store.blob.erasure import CODECS, codec_of
 
 shapes = st.sampled_from([(1, 1), (2, 1), (4, 2), (8, 3), (10, 4)])
 

@@ -11,8 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from store import names, version_order, versions
-from store.paged_history import (
+from store import names
+from store.history import version_order, versions
+from store.history.paged_history import (
     PagedHistory,
     PagesNeeded,
     PagesUnwritten,
@@ -20,7 +21,7 @@ from store.paged_history import (
     every_page,
 )
 from store.record import Entry, ObjectRecord, PageRef, Versions
-from store.register_types import MutationResult, NewRecord, StoredRecord
+from store.register.register_types import MutationResult, NewRecord, StoredRecord
 
 T = TypeVar("T")
 Edit = Callable[[list[Entry]], list[Entry]]

@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 from core.ballot import ZERO, pack_ballot
 from core.rpc.frame import Frame
 from objectd import wire
-from store import propose
 from store.majority import simple_majority
-from store.propose import Blocked, Fenced, QuorumValue
+from store.register import propose
+from store.register.propose import Blocked, Fenced, QuorumValue
 
 COUNTS = (1, 2, 3, 4, 5)
 BALLOTS = [ZERO, *(pack_ballot(0, n, 1) for n in range(1, 4))]

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ring.policy import Policy
+from store.blob.quorum import BlobWrite, Send
 from store.layout import layout_for
-from store.quorum import BlobWrite, Send
 
 
 @st.composite

@@ -37,7 +37,7 @@ from proxy.main import create_router
 from store import object_lock
 from store.cluster_store import ClusterStore
 from store.record import Draft, ObjectName
-from store.record_cache import RecordCache
+from store.register.record_cache import RecordCache
 from tests.support.encrypted_store import encrypted
 from tests.support.local_cluster import KEY, LocalCluster
 from tests.unit.proxy_s3.signer import HEADER, NONE, QUERY, RawRequest, Signer

@@ -12,7 +12,7 @@ from core.limits import STRIPE_BYTES
 from store import envelope
 from store.cluster import Replicas
 from store.record import Draft
-from store.register_types import NewRecord, Register, StoredRecord
+from store.register.register_types import NewRecord, Register, StoredRecord
 from store.round import Round
 from tests.unit.proxy_store.cloud import Cloud, object_name
 

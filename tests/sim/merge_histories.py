@@ -9,10 +9,10 @@ from typing import Any
 
 from core.errors import RingstackError
 from sim.injection import Patch, inject
+from store.history.versions import ATTRIBUTE, ENABLED
 from store.record import ListQuery
-from store.registers import Registers
+from store.register.registers import Registers
 from store.split.splitter import Splitter
-from store.versions import ATTRIBUTE, ENABLED
 from tests.sim.split_histories import (
     fill,
     merge,

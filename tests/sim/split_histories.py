@@ -13,11 +13,11 @@ from proxy import expirer
 from sim import splits
 from sim.injection import Patch, inject
 from store import envelope, shards
+from store.history.versions import ATTRIBUTE, ENABLED
 from store.record import OBJECTS, Draft, ListQuery
-from store.register_types import NewRecord
+from store.register.register_types import NewRecord
 from store.split.copy import RangeCopy
 from store.split.splitter import Splitter
-from store.versions import ATTRIBUTE, ENABLED
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, pieces
 
 BODY = bytes(range(256)) * 100

@@ -17,9 +17,9 @@ from sim.injection import inject
 from sim.mutant_patches import PATCHES
 from sim.mutants import COUNTER_MUTANTS
 from sim.run import run_seed
-from store import versions
+from store.history import versions
 from store.record import OBJECTS, Draft
-from store.register_types import Register
+from store.register.register_types import Register
 from tests.sim.ring_change import ACCOUNT, LEAVING, RingChange
 from tests.support.virtual_time import World, run
 

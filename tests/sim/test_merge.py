@@ -11,7 +11,7 @@ from core.errors import NotFound
 from store import envelope
 from store.pending_changes import ChangeList, PendingChange
 from store.record import OBJECTS
-from store.register_types import NewRecord
+from store.register.register_types import NewRecord
 from store.split.splitter import Splitter
 from tests.sim.merge_histories import (
     HISTORIES,

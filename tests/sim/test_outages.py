@@ -20,7 +20,7 @@ from objectd import wire
 from proxy import expirer
 from sim.run import range_ballots
 from store import names
-from store.reader_leases import LeasedStream
+from store.objects.reader_leases import LeasedStream
 from store.record import PARTS, Draft, ListQuery
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud
 

@@ -15,7 +15,7 @@ from objectd.device import FULL_RESERVE_BYTES
 from sim.run import run_seed
 from store import envelope
 from store.record import VERSIONS, Draft
-from store.register_types import NewRecord
+from store.register.register_types import NewRecord
 from store.repair.throttle import Throttle
 from store.sweep.orphans import OrphanSweep
 from tests.sim.version_page_histories import (

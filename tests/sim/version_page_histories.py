@@ -10,7 +10,7 @@ from typing import Any
 from core.errors import RingstackError
 from sim.version_pages import check_pages
 from store.record import VERSIONS, ListQuery
-from store.register_types import MutationResult
+from store.register.register_types import MutationResult
 from tests.unit.proxy_store.cloud import A, C, Cloud, object_name
 
 K = object_name("o")

@@ -9,7 +9,7 @@ from objectd import wire
 from objectd.device import Device
 from store import envelope, names
 from store.record import ObjectRecord
-from store.register_types import NewRecord
+from store.register.register_types import NewRecord
 
 TOMBSTONE = NewRecord(envelope.NIL, flags=wire.TOMBSTONE)
 

@@ -14,7 +14,7 @@ from objectd import maintenance_wire, wire
 from ring.device import Device
 from store.cluster import Cluster, Placement, Target
 from store.cluster_store import ClusterStore
-from store.containers import ContainerHandle
+from store.container.containers import ContainerHandle
 from store.layout import layout_of
 from store.record import Extent, ObjectName
 from store.repair.peers import call_for_body

@@ -39,7 +39,7 @@ from ringstack.services.queues.zaqar.api import ZaqarApi
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from store.log_objects import StoreObjects
-from store.record_cache import RecordCache
+from store.register.record_cache import RecordCache
 
 DEPENDENCY_TIMEOUT_S = 2.0  # Wait at start for the devices and the identity service.
 KEYS_TIMEOUT_S = 50.0

@@ -21,7 +21,7 @@ from ringstack.fsck.scratch_index import MemoryBudget, ScratchIndex
 from ringstack.fsck.survey import PAGE_SIZE
 from store import names
 from store.record import Extent, ObjectName, ObjectRecord
-from store.register_types import NewRecord
+from store.register.register_types import NewRecord
 from store.repair.throttle import Throttle
 from store.sweep.orphans import OrphanSweep
 from tests.support.local_cluster import LocalCluster

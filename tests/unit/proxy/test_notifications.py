@@ -28,9 +28,9 @@ from sim.cluster import SimCluster
 from sim.faults import no_faults
 from sim.loop import SimLoop
 from store.changes.backlog import RETRY_MAX_US
+from store.history.versions import ATTRIBUTE as VERSIONING
+from store.history.versions import ENABLED
 from store.record import Draft
-from store.versions import ATTRIBUTE as VERSIONING
-from store.versions import ENABLED
 from tests.support.internal_queues import REGION, InternalQueues
 from tests.support.queue_engine import create_queue
 from tests.unit.proxy.callers import NUMBERS, OWNER_ACCOUNT

@@ -12,7 +12,7 @@ import pytest
 
 from objectd import maintenance_wire, wire
 from objectd.index import rows
-from store.containers import OBJECTS
+from store.container.containers import OBJECTS
 from store.layout import layout_of
 from store.record import ObjectName
 from store.repair.agent import PassResult, heal, run_repair_pass

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from store import hedged_read
+from store.blob import hedged_read
 
 
 @pytest.fixture

@@ -15,8 +15,8 @@ from core.errors import Corrupt, Full, Unavailable
 from core.limits import MIB, STRIPE_BYTES
 from objectd import wire
 from objectd.device import FULL_RESERVE_BYTES
+from store.blob.hedged_read import HEDGE_S
 from store.device_health import FULL_FOR_S
-from store.hedged_read import HEDGE_S
 from store.record import Draft, ObjectName
 from tests.support.local_cluster import LocalCluster
 from tests.unit.proxy_store.cloud import Cloud, object_name, on_cloud, pieces

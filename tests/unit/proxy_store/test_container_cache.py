@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 
 from core.errors import NotFound
-from store import container_cache, container_pins
+from store.container import container_cache, container_pins
 from store.record import Draft, ListQuery
 from store.round import mark_slow
 from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud

@@ -8,10 +8,10 @@ import pytest
 
 from core.ballot import ZERO
 from core.errors import Conflict, NotFound, RingstackError, Stale
-from store.containers import ContainerHandle
+from store.container.containers import ContainerHandle
 from store.purge import DELETED_RANGE
 from store.record import UPLOADS, Draft, ListQuery, ObjectName
-from store.register_types import Decide, MutationResult, Register
+from store.register.register_types import Decide, MutationResult, Register
 from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud, pieces
 from tests.unit.proxy_store.store_operations import result_or_error
 

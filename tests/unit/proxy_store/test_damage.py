@@ -12,7 +12,7 @@ from objectd import wire
 from objectd.index import rows
 from store.layout import layout_of
 from store.record import ListQuery
-from store.register_types import NewRecord, Register, accept_head
+from store.register.register_types import NewRecord, Register, accept_head
 from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud
 
 

@@ -11,7 +11,7 @@ from core.errors import NotFound
 from objectd import wire
 from proxy import expirer
 from store import names
-from store.containers import account_range_id
+from store.container.containers import account_range_id
 from store.record import Draft, ListQuery, ObjectName
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
 

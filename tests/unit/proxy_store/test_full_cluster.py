@@ -11,7 +11,7 @@ from core.errors import Full
 from objectd.device import FULL_RESERVE_BYTES
 from proxy import expirer
 from store.capacity import LOW_SPACE_DELAY_S
-from store.reaper import DELAY_S
+from store.objects.reaper import DELAY_S
 from store.record import ListQuery
 from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud
 from tests.unit.proxy_store.store_operations import BODY, piece_count, store_with_real_delays

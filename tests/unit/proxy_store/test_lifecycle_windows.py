@@ -6,7 +6,8 @@ import pytest
 
 from proxy.s3 import expiration, lifecycle
 from proxy.s3.lifecycle import DAY_US, Rule
-from store import names, version_order, versions
+from store import names
+from store.history import version_order, versions
 from store.record import ListQuery, ObjectRecord, Versions
 from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud
 

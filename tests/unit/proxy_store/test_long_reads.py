@@ -10,7 +10,7 @@ import pytest
 from core.errors import Corrupt, Unavailable
 from core.limits import STRIPE_BYTES
 from proxy import expirer
-from store.reader_leases import LEASE_RANGE
+from store.objects.reader_leases import LEASE_RANGE
 from store.record import ListQuery, Summary
 from tests.unit.proxy_store.cloud import Cloud, now_s, object_name, on_cloud
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from store.cluster_store import ClusterStore
 from store.names import PART_CHECK_S
 from store.record import VERSIONS, Draft, ListQuery, ObjectName
-from store.register_types import Register
+from store.register.register_types import Register
 from tests.support.local_cluster import LocalCluster
 
 A, C = "AUTH_test", "photos"

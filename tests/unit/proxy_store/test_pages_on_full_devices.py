@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from objectd.device import FULL_RESERVE_BYTES
 from sim.version_pages import FAR_FUTURE_US, check_pages
-from store import names, versions
+from store import names
+from store.history import versions
 from store.record import VERSIONS, Draft, ListQuery
 from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud, pieces
 

@@ -12,12 +12,12 @@ from core.errors import PreconditionFailed
 from core.real import RealEnv
 from objectd import wire
 from store.contract import Check
+from store.history.versions import ATTRIBUTE, ENABLED, NULL
 from store.names import decode_object, object_entry
-from store.policy_transition import PolicyTransition
-from store.reaper import DELAY_S
+from store.objects.policy_transition import PolicyTransition
+from store.objects.reaper import DELAY_S
 from store.record import STORAGE_CLASS, Draft, ObjectRecord, StoredObject, Versions
-from store.register_types import StoredRecord
-from store.versions import ATTRIBUTE, ENABLED, NULL
+from store.register.register_types import StoredRecord
 from tests.unit.proxy_store.cloud import ERASURE, A, C, Cloud, object_name, on_cloud, pieces
 
 BODY = bytes(range(256)) * 80

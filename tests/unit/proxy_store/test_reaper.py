@@ -6,8 +6,9 @@ import asyncio
 
 from core.limits import STRIPE_BYTES
 from proxy import expirer
-from store import names, reaper
-from store.reaper import Reaper
+from store import names
+from store.objects import reaper
+from store.objects.reaper import Reaper
 from store.record import Draft, Extent, ObjectRecord
 from tests.support.virtual_time import World, run
 from tests.unit.proxy_store.cloud import Cloud, now_s, object_name, on_cloud

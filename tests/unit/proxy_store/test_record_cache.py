@@ -16,9 +16,9 @@ from core.real import RealEnv
 from objectd import wire
 from store.cluster_store import ClusterStore
 from store.record import Draft, ObjectName
-from store.record_cache import RecordCache
-from store.register_types import NewRecord, Register
-from store.registers import Registers
+from store.register.record_cache import RecordCache
+from store.register.register_types import NewRecord, Register
+from store.register.registers import Registers
 from tests.support.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.usefixtures("patient_reads")

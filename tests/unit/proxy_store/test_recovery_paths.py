@@ -18,9 +18,9 @@ from sim.changes import Watchers
 from sim.cluster import SimCluster
 from sim.version_pages import check_pages
 from store import capacity, names, pending_changes
-from store.body import BodyWriter
 from store.changes import discovery
 from store.keyed_lock import KeyedLock
+from store.objects.body import BodyWriter
 from store.rebalance.conductor import run_conductor
 from store.record import PARTS, VERSIONS, Draft, ListQuery, Split
 from store.repair import agent, blobs

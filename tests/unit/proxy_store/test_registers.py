@@ -8,8 +8,8 @@ import pytest
 
 from core.errors import Refused, Unavailable
 from objectd import wire
-from store.mutation_attempt import NO_MAJORITY_S
-from store.register_types import NewRecord, Register, StoredRecord
+from store.register.mutation_attempt import NO_MAJORITY_S
+from store.register.register_types import NewRecord, Register, StoredRecord
 from tests.unit.proxy_store.cloud import Cloud, on_cloud
 
 

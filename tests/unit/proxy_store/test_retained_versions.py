@@ -12,10 +12,11 @@ import pytest
 
 from core.errors import Full, NotFound, Refused
 from objectd.device import FULL_RESERVE_BYTES
-from store import object_lock, versions
+from store import object_lock
+from store.history import versions
 from store.names import PART_CHECK_S
-from store.propose import QuorumValue
 from store.record import VERSIONS, Draft, ListQuery, ObjectName, ObjectRecord, StoredObject
+from store.register.propose import QuorumValue
 from tests.support.cost_limit import CostLimit
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
 from tests.unit.proxy_store.store_operations import expire

@@ -9,9 +9,9 @@ import pytest
 from core.errors import PreconditionFailed
 from objectd import wire
 from sim.workload import require_absent
-from store.propose import QuorumValue
-from store.range_prepare import NAMES_MAX, SERIES_RETRY_S, SERIES_S, Series, prefix_end
 from store.record import Draft
+from store.register.propose import QuorumValue
+from store.register.range_prepare import NAMES_MAX, SERIES_RETRY_S, SERIES_S, Series, prefix_end
 from tests.unit.proxy_store.cloud import Cloud, object_name, on_cloud
 
 GRANT = QuorumValue(wire.ReplicaState(), b"", confirmed=True, complete=True)

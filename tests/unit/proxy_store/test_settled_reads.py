@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from store.versions import ATTRIBUTE, ENABLED
+from store.history.versions import ATTRIBUTE, ENABLED
 from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud
 
 

@@ -14,10 +14,10 @@ from proxy import expirer
 from sim.injection import Patch, inject
 from sim.workload import require_absent
 from store import shards
-from store.ranges import Ranges
+from store.history.versions import ATTRIBUTE, ENABLED
 from store.record import Draft, ListQuery
+from store.register.ranges import Ranges
 from store.shards import PARENTS_MAX, TOMBSTONES_MAX, ShardLimits
-from store.versions import ATTRIBUTE, ENABLED
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
 from tests.unit.proxy_store.store_operations import shard_count
 

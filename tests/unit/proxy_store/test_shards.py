@@ -16,9 +16,9 @@ from objectd.split_wire import Load
 from proxy import expirer
 from sim.workload import require_absent
 from store import shards
+from store.history.versions import ATTRIBUTE, ENABLED
 from store.record import PARTS, UPLOADS, Draft, ListQuery
 from store.shards import ShardLimits
-from store.versions import ATTRIBUTE, ENABLED
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
 from tests.unit.proxy_store.store_operations import shard_count
 

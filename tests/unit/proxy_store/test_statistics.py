@@ -10,9 +10,9 @@ import pytest
 from core.ballot import pack_ballot
 from objectd.device import Device
 from objectd.index import listing
-from store import ranges
 from store.record import OBJECTS, ListQuery
-from store.register_types import NewRecord
+from store.register import ranges
+from store.register.register_types import NewRecord
 from store.repair.throttle import Throttle
 from store.sweep.tombstones import TombstoneSweep
 from tests.support.prefill import TOMBSTONE, small_object, write_registers

@@ -17,7 +17,7 @@ from objectd.index import rows
 from sim.injection import inject
 from sim.mutant_patches import PATCHES
 from store import envelope, names
-from store.blobs import WrittenBlob
+from store.blob.blobs import WrittenBlob
 from store.cluster import Target
 from store.record import Draft, ObjectName, ObjectRecord
 from store.repair.throttle import Throttle

@@ -11,8 +11,8 @@ from core.ballot import clock_of
 from core.errors import NotFound, UnknownOutcome
 from objectd import maintenance_wire, wire
 from store import envelope as envelopes
-from store.mutation_attempt import Attempt
 from store.record import ObjectName
+from store.register.mutation_attempt import Attempt
 from store.repair.throttle import Throttle
 from store.sweep.tombstones import MAX_BALLOT, ReclaimResult, TombstoneSweep
 from tests.support.local_cluster import LocalCluster

@@ -1,4 +1,4 @@
-"""Quorum reads of single registers, using the logic in `store.propose`."""
+"""Quorum reads of single registers, using the logic in `store.register.propose`."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from core import limits
 from core.ballot import ZERO
 from core.errors import Moved, Stale, Unavailable
 from objectd import wire
-from store import propose
 from store.cluster import Cluster, Replicas
-from store.mutation_attempt import NO_MAJORITY_S, ROUND_TIMEOUT_S
-from store.propose import Blocked, Fenced, QuorumValue
-from store.record_cache import RecordCache, Sample
-from store.register_types import Register, StoredRecord, envelope_of, stored_of
+from store.register import propose
+from store.register.mutation_attempt import NO_MAJORITY_S, ROUND_TIMEOUT_S
+from store.register.propose import Blocked, Fenced, QuorumValue
+from store.register.record_cache import RecordCache, Sample
+from store.register.register_types import Register, StoredRecord, envelope_of, stored_of
 from store.round import HEDGE_S, Round, preferred_replicas
 
 RETRY_S = (0.002, 0.005, 0.01, 0.02, 0.04)
 
 
 class RegisterReader(ABC):
-    """The read path of `store.registers.Registers`, and the retry helpers that mutations share."""
+    """The read path of `store.register.registers.Registers`, and the retry helpers that mutations share."""
 
     def __init__(self, cluster: Cluster, cache: RecordCache | None) -> None:
         self._cluster = cluster

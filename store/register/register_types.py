@@ -14,7 +14,7 @@ from objectd import wire
 from store import envelope as envelopes
 from store.envelope import NIL, Envelope
 from store.pending_changes import ChangeList
-from store.propose import QuorumValue
+from store.register.propose import QuorumValue
 
 RECORD_BYTES_MAX = limits.RECORD_META_BYTES_MAX + limits.INLINE_BYTES_MAX
 

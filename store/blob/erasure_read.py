@@ -14,10 +14,10 @@ from collections.abc import Container, Iterator
 from core.errors import Corrupt, Unavailable
 from objectd import wire
 from ring.policy import Policy
+from store.blob.erasure import codec_of
+from store.blob.hedged_read import HedgedRead, hedge_delay_s, no_copy_error
 from store.cluster import Cluster, Target
 from store.device_health import DeviceHealth
-from store.erasure import codec_of
-from store.hedged_read import HedgedRead, hedge_delay_s, no_copy_error
 from store.record import Extent
 
 WHOLE_PIECE = 1 << 40  # A length larger than any piece.

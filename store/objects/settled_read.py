@@ -10,9 +10,9 @@ from __future__ import annotations
 from core.ballot import stage_of
 from core.errors import Full
 from objectd import wire
-from store.mutation_attempt import Attempt
-from store.register_types import Register, StoredRecord, unchanged_record
-from store.registers import Registers
+from store.register.mutation_attempt import Attempt
+from store.register.register_types import Register, StoredRecord, unchanged_record
+from store.register.registers import Registers
 
 
 async def read_settled(registers: Registers, register: Register, stage: int) -> StoredRecord:

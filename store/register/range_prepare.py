@@ -16,7 +16,7 @@ its accept. Three rules apply:
 
 from __future__ import annotations
 
-from store.propose import QuorumValue
+from store.register.propose import QuorumValue
 
 # Lifetime of a series. A restarted replica rejects the old ballot and must not miss writes for
 # longer than this.

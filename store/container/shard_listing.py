@@ -7,7 +7,6 @@ from typing import TypeVar
 
 from objectd import wire
 from store import names, shards
-from store.ranges import ListedPage, ListedRow, Ranges
 from store.record import (
     OBJECTS,
     ContainerRecord,
@@ -17,6 +16,7 @@ from store.record import (
     Shard,
     VersionSummary,
 )
+from store.register.ranges import ListedPage, ListedRow, Ranges
 
 EMPTY_SHARDS_MIN = 2  # After this many empty pages, a listing checks the next shards in batches.
 EMPTY_BATCH_MIN, EMPTY_BATCH_MAX = 16, 1000

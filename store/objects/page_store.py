@@ -15,15 +15,16 @@ from typing import TypeVar
 from core import limits
 from core.env import Env
 from core.errors import Corrupt, Refused, RingstackError, Unavailable
-from store import names, versions
+from store import names
 from store.concurrent import map_concurrently
-from store.containers import ContainerHandle, Containers
+from store.container.containers import ContainerHandle, Containers
+from store.container.resumable import ResumableWrites
+from store.history import versions
+from store.history.paged_history import PagedHistory, PagesNeeded, PagesUnwritten
 from store.keyed_lock import KeyedLock
-from store.paged_history import PagedHistory, PagesNeeded, PagesUnwritten
 from store.record import VERSIONS, ObjectName, PageRef
-from store.register_types import MutationResult, Register, StoredRecord
-from store.registers import Registers
-from store.resumable import ResumableWrites
+from store.register.register_types import MutationResult, Register, StoredRecord
+from store.register.registers import Registers
 
 log = logging.getLogger("ringstack.store")
 

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
 
 from core.errors import RingstackError
-from store import container_pins
+from store.container import container_pins
 
 log = logging.getLogger("ringstack.store")
 

@@ -22,12 +22,12 @@ from core.ballot import clock_of, stage_of
 from core.errors import Moved, Stale, Unavailable
 from core.rpc.frame import Frame
 from objectd import wire
-from store import propose
 from store.cluster import Cluster, Target
 from store.majority import Majority
 from store.record import ListQuery
-from store.register_types import Register
-from store.registers import Registers
+from store.register import propose
+from store.register.register_types import Register
+from store.register.registers import Registers
 from store.round import HEDGE_S, Replies, Round, call_each, preferred_replicas
 
 LIST_TIMEOUT_S = 10.0

@@ -7,16 +7,17 @@ from functools import partial
 from typing import Any
 
 from objectd import wire
-from store import names, version_order, versions
+from store import names
 from store.concurrent import map_concurrently
-from store.containers import ContainerHandle, Containers
-from store.object_records import (
+from store.container.containers import ContainerHandle, Containers
+from store.container.shard_listing import object_page
+from store.history import version_order, versions
+from store.history.paged_history import PagedHistory
+from store.objects.object_records import (
     ObjectRecords,
     register_of,
 )
-from store.page_store import PageStore
-from store.paged_history import PagedHistory
-from store.ranges import ListedPage, ListedRow, Ranges
+from store.objects.page_store import PageStore
 from store.record import (
     ListQuery,
     ObjectName,
@@ -24,9 +25,9 @@ from store.record import (
     VersionRow,
     VersionSummary,
 )
-from store.register_types import StoredRecord
-from store.registers import Registers
-from store.shard_listing import object_page
+from store.register.ranges import ListedPage, ListedRow, Ranges
+from store.register.register_types import StoredRecord
+from store.register.registers import Registers
 
 KEYS_PER_BATCH = 64  # Keys whose versions are read in one batch.
 KEYS_IN_FLIGHT = 16  # Keys whose records are read concurrently.

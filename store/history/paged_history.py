@@ -8,7 +8,7 @@ An operation *opens* the pages that it needs, which replaces their references wi
 edits the resulting list. `close` then packs the list into pages again, and reuses every page whose
 entries are unchanged. The key's record switches to the new pages in one mutation.
 
-`store.page_store` does the I/O that the signals `PagesNeeded` and `PagesUnwritten` request.
+`store.objects.page_store` does the I/O that the signals `PagesNeeded` and `PagesUnwritten` request.
 """
 
 from __future__ import annotations
@@ -20,9 +20,10 @@ from typing import NamedTuple
 
 from core.errors import Refused
 from objectd import wire
-from store import envelope, names, version_order, versions
+from store import envelope, names
+from store.history import version_order, versions
 from store.record import Entry, ObjectRecord, PageRef
-from store.register_types import MutationResult, NewRecord, StoredRecord
+from store.register.register_types import MutationResult, NewRecord, StoredRecord
 
 PAGE_ENTRIES = 32
 PAGE_ID_BYTES = 16

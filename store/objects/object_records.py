@@ -18,17 +18,22 @@ from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, Refused
 from core.limits import INLINE_BYTES_MAX
 from objectd import wire
 from ring.policy import Policy
-from store import envelope, names, object_lock, versions
-from store.blobs import Blobs
+from store import envelope, names, object_lock
+from store.blob.blobs import Blobs
 from store.changes.recorder import ChangeRecorder, Describe
 from store.cluster import Cluster
 from store.concurrent import map_concurrently
-from store.containers import ContainerHandle, Containers
+from store.container.containers import ContainerHandle, Containers
+from store.container.resumable import ResumableWrites
+from store.container.shard_listing import OnPassed
 from store.contract import (
     Check,
     Deleted,
 )
-from store.decision import (
+from store.deletion_clock import DeletionClock
+from store.history import versions
+from store.history.paged_history import PagedHistory
+from store.objects.decision import (
     BlobNeeded,
     ExpireMutation,
     OverflowNeeded,
@@ -46,12 +51,10 @@ from store.decision import (
     source_changed,
     stored_record,
 )
-from store.deletion_clock import DeletionClock
-from store.mutation_attempt import Attempt
-from store.page_store import PageStore
-from store.paged_history import PagedHistory
+from store.objects.page_store import PageStore
+from store.objects.reaper import Reaper
+from store.objects.settled_read import read_settled
 from store.pending_changes import Kind
-from store.reaper import Reaper
 from store.record import (
     OBJECTS,
     SPACES,
@@ -60,11 +63,9 @@ from store.record import (
     ObjectRecord,
     StoredObject,
 )
-from store.register_types import Decide, MutationResult, NewRecord, Register, StoredRecord
-from store.registers import Registers
-from store.resumable import ResumableWrites
-from store.settled_read import read_settled
-from store.shard_listing import OnPassed
+from store.register.mutation_attempt import Attempt
+from store.register.register_types import Decide, MutationResult, NewRecord, Register, StoredRecord
+from store.register.registers import Registers
 from store.shards import TINY_BYTES
 from store.split.merge_monitor import MergeMonitor
 from store.split.monitor import ShardMonitor

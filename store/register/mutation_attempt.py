@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from core import limits
 from core.errors import Full, Refused, Unavailable, UnknownOutcome
-from store.propose import Blocked
-from store.register_types import Decide, NewRecord, StoredRecord
+from store.register.propose import Blocked
+from store.register.register_types import Decide, NewRecord, StoredRecord
 
 ROUND_TIMEOUT_S = 3.0
 NO_MAJORITY_S = 2.5  # How long to wait for replicas to return before responding with 503.

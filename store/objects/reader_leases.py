@@ -25,13 +25,13 @@ from core.env import Env
 from core.errors import Full, RingstackError
 from core.limits import LISTING_LIMIT_MAX
 from store import envelope, names
-from store.blobs import Blobs
+from store.blob.blobs import Blobs
 from store.capacity import CACHE_S, Capacity
 from store.concurrent import map_concurrently
-from store.ranges import Ranges
 from store.record import Extent, ListQuery, ObjectRecord, Summary
-from store.register_types import NewRecord, Register, StoredRecord
-from store.registers import Registers
+from store.register.ranges import Ranges
+from store.register.register_types import NewRecord, Register, StoredRecord
+from store.register.registers import Registers
 
 log = logging.getLogger("ringstack.store")
 

@@ -33,13 +33,20 @@ from core.errors import (
 from objectd import wire
 from ring.epoch import account_range_id
 from ring.policy import Policy
-from store import container_pins, envelope, names, object_lock, propose, shards
+from store import envelope, names, object_lock, shards
 from store.cluster import Cluster
 from store.concurrent import map_concurrently
-from store.container_cache import CACHE_S, OLDER_CACHE_S, SHORT_CACHE_FORMAT, ContainerCache
-from store.container_pins import no_container
+from store.container import container_pins
+from store.container.container_cache import (
+    CACHE_S,
+    OLDER_CACHE_S,
+    SHORT_CACHE_FORMAT,
+    ContainerCache,
+)
+from store.container.container_pins import no_container
+from store.container.shard_listing import object_page
 from store.contract import AttributeChange
-from store.ranges import ListedPage, Ranges, Totals
+from store.history.versions import ATTRIBUTE, ENABLED
 from store.record import (
     OBJECTS,
     PARTS,
@@ -55,11 +62,11 @@ from store.record import (
     PolicyTotals,
     Summary,
 )
-from store.register_types import NewRecord, Register, StoredRecord
-from store.registers import Registers
+from store.register import propose
+from store.register.ranges import ListedPage, Ranges, Totals
+from store.register.register_types import NewRecord, Register, StoredRecord
+from store.register.registers import Registers
 from store.round import Replies, Round
-from store.shard_listing import object_page
-from store.versions import ATTRIBUTE, ENABLED
 
 SCAN_PAGE = 1000  # Containers per page when a whole account is scanned.
 STALE_TRIES = 8

@@ -1,7 +1,7 @@
-"""Mutations of single registers, using the logic in `store.propose`.
+"""Mutations of single registers, using the logic in `store.register.propose`.
 
 Every mutation is a CASPaxos prepare and accept with a new ballot, retried until its deadline. New
-names of a series share one prepare (`store.range_prepare`).
+names of a series share one prepare (`store.register.range_prepare`).
 
 After an accept has been sent, a retry first looks for its request ID in the lineage. It raises
 UnknownOutcome rather than guess. This process queues its mutations of one register, so that they do
@@ -22,22 +22,22 @@ from core.ballot import ZERO, clock_of, stage_of
 from core.errors import Moved, Refused, Stale, Unavailable, UnknownOutcome
 from objectd import maintenance_wire, wire
 from store import envelope as envelopes
-from store import propose
 from store.cluster import Cluster, Replicas
 from store.envelope import Envelope
 from store.keyed_lock import KeyedLock
-from store.mutation_attempt import (
+from store.register import propose
+from store.register.mutation_attempt import (
     ROUND_TIMEOUT_S,
     Attempt,
     call_decide,
     container_changed,
     raise_unless_retryable,
 )
-from store.propose import Blocked, Fenced, QuorumValue
-from store.range_prepare import SERIES_RETRY_S, SERIES_S, Series, prefix_end
-from store.record_cache import RecordCache
-from store.register_read import RegisterReader
-from store.register_types import (
+from store.register.propose import Blocked, Fenced, QuorumValue
+from store.register.range_prepare import SERIES_RETRY_S, SERIES_S, Series, prefix_end
+from store.register.record_cache import RecordCache
+from store.register.register_read import RegisterReader
+from store.register.register_types import (
     ABSENT,
     Decide,
     MutationResult,

@@ -23,18 +23,18 @@ from core.errors import Full, RingstackError, Unavailable
 from core.rpc.frame import Frame
 from objectd import maintenance_wire, wire
 from ring.policy import Policy
-from store.batch_read import ByteRange, ReadSource, read_byte_ranges
+from store.blob.batch_read import ByteRange, ReadSource, read_byte_ranges
+from store.blob.erasure import codec_of
+from store.blob.erasure_read import CodedReader, preference_key
+from store.blob.hedged_read import HedgedRead, hedge_delay_s
+from store.blob.local_read import LocalPiece, LocalPieces
+from store.blob.quorum import BlobWrite, Send
+from store.blob.touch import touch
 from store.cluster import Cluster, Target
 from store.device_health import DeviceHealth
-from store.erasure import codec_of
-from store.erasure_read import CodedReader, preference_key
-from store.hedged_read import HedgedRead, hedge_delay_s
 from store.layout import Layout, layout_of
-from store.local_read import LocalPiece, LocalPieces
-from store.quorum import BlobWrite, Send
 from store.record import Extent
 from store.shared_memory import SharedBuffer
-from store.touch import touch
 
 WRITE_HEDGE_S = 1.0  # A slower write is also sent to a handoff.
 # The last missing piece also goes to a handoff if it takes this long and twice as long as the

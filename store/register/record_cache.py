@@ -24,7 +24,7 @@ from core.rpc.link import Link
 from objectd import wire
 from store.cluster import Cluster, Replicas, Target
 from store.majority import Majority
-from store.register_types import Register, StoredRecord
+from store.register.register_types import Register, StoredRecord
 
 log = logging.getLogger("ringstack.store")
 

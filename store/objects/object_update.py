@@ -8,31 +8,32 @@ import msgspec
 
 from core.env import Env
 from core.errors import NotFound
-from store import object_lock, versions
+from store import object_lock
 from store.contract import (
     Change,
 )
-from store.decision import (
+from store.history import versions
+from store.history.paged_history import PagedHistory
+from store.objects.decision import (
     OverflowNeeded,
     TimeNeeded,
     is_deleted_or_expired,
     no_version,
     stored_record,
 )
-from store.object_records import (
+from store.objects.object_records import (
     ObjectRecords,
     no_object,
     note_missing_overflow,
     overflow_name_of,
 )
-from store.paged_history import PagedHistory
 from store.pending_changes import Kind, ObjectChange, change_of
 from store.record import (
     ObjectName,
     ObjectRecord,
     StoredObject,
 )
-from store.register_types import NewRecord, StoredRecord
+from store.register.register_types import NewRecord, StoredRecord
 
 
 async def update_metadata(  # noqa: PLR0913 - the options of `Store.update_object`

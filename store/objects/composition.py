@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Callable, Sequence
 
 from objectd import wire
 from ring.policy import Policy
-from store.blobs import Blobs
-from store.body import StoredBody, slice_extents
+from store.blob.blobs import Blobs
+from store.objects.body import StoredBody, slice_extents
 from store.record import Extent, StoredObject
 
 Pieces = Sequence[tuple[StoredObject, int, int]]

@@ -13,11 +13,11 @@ from typing import TypeVar
 from core.errors import NotFound
 from objectd import wire
 from store import envelope
-from store.containers import ContainerHandle, Containers
-from store.mutation_attempt import Attempt, container_changed
+from store.container.containers import ContainerHandle, Containers
 from store.record import ObjectName
-from store.register_types import Decide, MutationResult, NewRecord, Register
-from store.registers import Registers
+from store.register.mutation_attempt import Attempt, container_changed
+from store.register.register_types import Decide, MutationResult, NewRecord, Register
+from store.register.registers import Registers
 
 T = TypeVar("T")
 

@@ -12,15 +12,16 @@ from msgspec.structs import replace
 from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, Refused, RingstackError
 from objectd import wire
-from store import envelope, names, object_lock, version_order, versions
-from store.blobs import WrittenBlob
-from store.body import StoredBody
+from store import envelope, names, object_lock
+from store.blob.blobs import WrittenBlob
 from store.contract import Check, Choose, VersionDelete
-from store.paged_history import PagedHistory, containing
+from store.history import version_order, versions
+from store.history.paged_history import PagedHistory, containing
+from store.history.versions import ENABLED, NULL
+from store.objects.body import StoredBody
 from store.pending_changes import Kind, ObjectChange, change_of
 from store.record import Draft, Entry, ObjectRecord, Versions
-from store.register_types import NewRecord, StoredRecord
-from store.versions import ENABLED, NULL
+from store.register.register_types import NewRecord, StoredRecord
 
 
 def existing_object(stored: StoredRecord, env: Env) -> ObjectRecord | None:

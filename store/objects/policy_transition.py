@@ -7,13 +7,13 @@ from msgspec.structs import replace
 from core.env import Env
 from objectd import wire
 from store import names
-from store.body import StoredBody
 from store.contract import AttributeChange, Check
-from store.decision import live_version, source_changed
-from store.paged_history import PagedHistory
+from store.history.paged_history import PagedHistory
+from store.objects.body import StoredBody
+from store.objects.decision import live_version, source_changed
 from store.pending_changes import Kind, ObjectChange, change_of
 from store.record import Extent, ObjectRecord
-from store.register_types import NewRecord, StoredRecord
+from store.register.register_types import NewRecord, StoredRecord
 
 
 class PolicyTransition:

@@ -1,6 +1,6 @@
 """Decision logic of a CASPaxos proposer and of a quorum reader. Pure.
 
-Each function evaluates the responses of one round, and `store/registers.py` runs the rounds.
+Each function evaluates the responses of one round, and `store/register/registers.py` runs the rounds.
 ARCHITECTURE.md explains the following rules and the failure that each prevents. An executable model
 has checked them.
 

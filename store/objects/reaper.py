@@ -6,7 +6,7 @@ Readers may be at any proxy, so the delay must outlive this process. On shutdown
 entries are written to a cluster record that expires when they are due. The expirer of any proxy
 then continues. The orphan sweep finds entries lost when a process is killed.
 
-A reader that outlasts the delay holds a lease (`store.reader_leases`), and its blobs are kept. When
+A reader that outlasts the delay holds a lease (`store.objects.reader_leases`), and its blobs are kept. When
 space is low, the delay shrinks to the time that readers need to write their leases
 (`store.capacity`).
 """
@@ -26,12 +26,12 @@ import xxhash
 from core.env import Env
 from core.errors import RingstackError
 from store import names
-from store.blobs import Blobs
+from store.blob.blobs import Blobs
 from store.capacity import CACHE_S, LOW_SPACE_DELAY_S, Capacity
+from store.history.versions import KnownPages, dropped_versions
 from store.record import Extent, ObjectRecord, PartMark
-from store.register_types import MutationResult, Register
-from store.registers import Registers
-from store.versions import KnownPages, dropped_versions
+from store.register.register_types import MutationResult, Register
+from store.register.registers import Registers
 
 log = logging.getLogger("ringstack.store")
 

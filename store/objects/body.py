@@ -19,7 +19,7 @@ from core.errors import RingstackError
 from core.limits import INLINE_BYTES_MAX, STRIPE_BYTES
 from objectd.wire import BLOB_ID_BYTES, NOTHING_NEW
 from ring.policy import Policy
-from store.blobs import Blobs, WrittenBlob
+from store.blob.blobs import Blobs, WrittenBlob
 from store.capacity import CACHE_S, Capacity
 from store.record import Extent, stripe_id
 

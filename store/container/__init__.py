@@ -1,0 +1,1 @@
+"""Account and container records, and the listings of their shards."""

@@ -1,0 +1,1 @@
+"""The version history of an object: its order and its pages."""

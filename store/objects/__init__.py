@@ -1,0 +1,1 @@
+"""Reads and mutations of objects, built on registers and blobs."""

@@ -1,0 +1,1 @@
+"""Registers: CASPaxos rounds, quorum reads and range listings."""
