@@ -16,7 +16,7 @@ from botocore.exceptions import ClientError
 
 from ringstack.image_builder import image as guest_image
 from ringstack.machine import compute_prerequisites
-from ringstack.services.orchestration.resources import amazon_balancer
+from ringstack.services.orchestration.resources.aws import balancer
 from tests.api.sdk_clients import aws_client
 from tests.support import tool_install
 from tests.support.iam_harness import document_of
@@ -35,7 +35,7 @@ WAIT = {"StackName": "web", "WaiterConfig": {"Delay": 1, "MaxAttempts": 300}}
 REQUIRED_TYPES = {
     *("AWS::EC2::LaunchTemplate", "AWS::EC2::NatGateway", "AWS::CloudWatch::Alarm"),
     *("AWS::IAM::Role", "AWS::IAM::InstanceProfile", "AWS::S3::BucketPolicy"),
-    *amazon_balancer.RESOURCE_TYPES,
+    *balancer.RESOURCE_TYPES,
 }
 CERTIFICATES = {name: self_signed(f"{name}.test") for name in ("Certificate", "AdminCertificate")}
 AVAILABLE = {"Name": "state", "Values": ["available"]}  # A deleted NAT gateway stays listed.

@@ -9,7 +9,7 @@ import pytest
 
 from core.http.client import Reply
 from ringstack.services.orchestration.fault import TemplateFault
-from ringstack.services.orchestration.resources.amazon_alarm import MetricAlarm
+from ringstack.services.orchestration.resources.aws.alarm import MetricAlarm
 from ringstack.services.telemetry.alarms import topic_action
 from tests.support.alarm_definitions import metric_alarm
 from tests.support.compute_harness import IMAGE

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ringstack.services.orchestration.fault import TemplateFault
-from ringstack.services.orchestration.resources.listener_rules import l7_action, l7_rules
+from ringstack.services.orchestration.resources.aws.listener_rules import l7_action, l7_rules
 from ringstack.services.orchestration.resources.registry import RESOURCE_TYPES, is_same_type
 from tests.support.orchestration_harness import OrchestrationHarness
 

@@ -11,9 +11,9 @@ from urllib.parse import quote, urlsplit
 
 from core.api.call import ApiRequest
 from core.api.in_process_client import error_message_of
+from ringstack.services.orchestration.resources.nova.server import Server
 from ringstack.services.orchestration.resources.nova_api import BASE
 from ringstack.services.orchestration.resources.registry import EXTERNAL_TYPE, RESOURCE_TYPES
-from ringstack.services.orchestration.resources.server import Server
 from ringstack.services.orchestration.service import Service
 from ringstack.services.orchestration.tables.resource import ResourceRow
 from ringstack.services.orchestration.template.definition import CONSOLE_URLS, ResolvedTemplate

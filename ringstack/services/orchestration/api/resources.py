@@ -32,8 +32,8 @@ from ringstack.services.orchestration.engine import retirement, rollback
 from ringstack.services.orchestration.fault import StackFault
 from ringstack.services.orchestration.resources import wait_conditions
 from ringstack.services.orchestration.resources.base import ResourceContext
+from ringstack.services.orchestration.resources.nova.server_properties import SOFTWARE_CONFIG
 from ringstack.services.orchestration.resources.registry import stored_type
-from ringstack.services.orchestration.resources.server_properties import SOFTWARE_CONFIG
 from ringstack.services.orchestration.service import Handlers
 from ringstack.services.orchestration.tables.resource import ResourceRow
 from ringstack.services.orchestration.tables.stack import StackRef, StackRow

@@ -28,7 +28,7 @@ from ringstack.services.orchestration.db import snapshots, stacks
 from ringstack.services.orchestration.db.software_configs import time_text
 from ringstack.services.orchestration.engine import rollback
 from ringstack.services.orchestration.fault import StackFault, TemplateFault, invalid
-from ringstack.services.orchestration.resources.server_properties import creates_volumes
+from ringstack.services.orchestration.resources.nova.server_properties import creates_volumes
 from ringstack.services.orchestration.service import Handlers
 from ringstack.services.orchestration.tables.documents import StackExport, StoredDefinition
 from ringstack.services.orchestration.tables.snapshot import SnapshotListing, SnapshotRow

@@ -18,7 +18,7 @@ from ringstack.services.orchestration.api.hidden_parameters import generated_sec
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.db.software_configs import time_text
 from ringstack.services.orchestration.fault import TemplateFault
-from ringstack.services.orchestration.resources.amazon_user import ACCESS_KEY
+from ringstack.services.orchestration.resources.aws.user import ACCESS_KEY
 from ringstack.services.orchestration.resources.base import physical_resource_name
 from ringstack.services.orchestration.resources.nested import NestedStack
 from ringstack.services.orchestration.resources.registry import deletion_policy_of, stored_type

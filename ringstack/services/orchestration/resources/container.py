@@ -17,7 +17,7 @@ from ringstack.services.orchestration.containers import account_of, path_of
 from ringstack.services.orchestration.db.stacks import ADOPT, CHECK
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources import bucket_notifications
-from ringstack.services.orchestration.resources.amazon import (
+from ringstack.services.orchestration.resources.aws.common import (
     Translated,
     validate_map,
     with_account_number,

@@ -9,8 +9,8 @@ from core.sql import rows
 from ringstack.services.ec2.mapping import ids, records
 from ringstack.services.orchestration.amazon_names import stack_arn
 from ringstack.services.orchestration.db import stacks
+from ringstack.services.orchestration.resources.aws.target_groups import MEMBER_TYPE
 from ringstack.services.orchestration.resources.base import ResourceContext
-from ringstack.services.orchestration.resources.target_groups import MEMBER_TYPE
 
 KINDS = {
     MEMBER_TYPE: ids.INSTANCE,

@@ -15,16 +15,6 @@ from ringstack.services.orchestration.db.stacks import (
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources import (
     alarm,
-    amazon_alarm,
-    amazon_balancer,
-    amazon_compute,
-    amazon_launch,
-    amazon_messaging,
-    amazon_network,
-    amazon_roles,
-    amazon_scaling,
-    amazon_stack,
-    amazon_user,
     barbican,
     container,
     creation_policy,
@@ -34,13 +24,11 @@ from ringstack.services.orchestration.resources import (
     ignored_changes,
     nested,
     network,
-    nova_admin,
     octavia,
     quota,
     resource_chain,
     router,
     scaling,
-    server,
     trove,
     unsupported,
     update_policy,
@@ -48,6 +36,18 @@ from ringstack.services.orchestration.resources import (
     wait_conditions,
     zaqar,
 )
+from ringstack.services.orchestration.resources.aws import alarm as amazon_alarm
+from ringstack.services.orchestration.resources.aws import (
+    balancer,
+    compute,
+    launch,
+    messaging,
+    roles,
+    stack,
+    user,
+)
+from ringstack.services.orchestration.resources.aws import network as amazon_network
+from ringstack.services.orchestration.resources.aws import scaling as amazon_scaling
 from ringstack.services.orchestration.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -56,6 +56,7 @@ from ringstack.services.orchestration.resources.base import (
     ResourceContext,
     ResourceType,
 )
+from ringstack.services.orchestration.resources.nova import admin, server
 from ringstack.services.orchestration.resources.rest_resource import RestResource
 from ringstack.services.orchestration.restore import SNAPSHOT_KEY, is_pending
 from ringstack.services.orchestration.tables.documents import RestoreOrder
@@ -68,20 +69,20 @@ from ringstack.services.orchestration.template.resolver import OMITTED, UNKNOWN,
 
 RESOURCE_TYPES: Mapping[str, ResourceType] = {
     **alarm.RESOURCE_TYPES,
-    **amazon_balancer.RESOURCE_TYPES,
+    **balancer.RESOURCE_TYPES,
     **amazon_alarm.RESOURCE_TYPES,
-    **amazon_compute.RESOURCE_TYPES,
-    **amazon_launch.RESOURCE_TYPES,
-    **amazon_messaging.RESOURCE_TYPES,
+    **compute.RESOURCE_TYPES,
+    **launch.RESOURCE_TYPES,
+    **messaging.RESOURCE_TYPES,
     **amazon_network.RESOURCE_TYPES,
-    **amazon_roles.RESOURCE_TYPES,
+    **roles.RESOURCE_TYPES,
     **amazon_scaling.RESOURCE_TYPES,
-    **amazon_stack.RESOURCE_TYPES,
-    **amazon_user.RESOURCE_TYPES,
+    **stack.RESOURCE_TYPES,
+    **user.RESOURCE_TYPES,
     **barbican.RESOURCE_TYPES,
     **container.RESOURCE_TYPES,
     **deployment.RESOURCE_TYPES,
-    **nova_admin.RESOURCE_TYPES,
+    **admin.RESOURCE_TYPES,
     **heat.RESOURCE_TYPES,
     **identity.RESOURCE_TYPES,
     **nested.RESOURCE_TYPES,

@@ -17,13 +17,27 @@ from core.json_types import JsonObject
 from ringstack.services.ec2.mapping import ids, route_tables, security_groups
 from ringstack.services.ec2.mapping.vpcs import external_network
 from ringstack.services.orchestration.db.stacks import CHECK
-from ringstack.services.orchestration.resources import target_groups
-from ringstack.services.orchestration.resources.amazon import (
+from ringstack.services.orchestration.resources.aws import target_groups
+from ringstack.services.orchestration.resources.aws.common import (
     TAGS,
     find_stack_resource,
     name_and_tags,
 )
-from ringstack.services.orchestration.resources.amazon_mapped import fetch, peers
+from ringstack.services.orchestration.resources.aws.listener_rules import (
+    CONDITION_FIELDS,
+    MATCH_ALL,
+    l7_action,
+    l7_rules,
+)
+from ringstack.services.orchestration.resources.aws.mapped import fetch, peers
+from ringstack.services.orchestration.resources.aws.target_groups import (
+    KEY_VALUES,
+    PREFIX,
+    is_balancer_active,
+    limited_to,
+    put_changes,
+    settings_of,
+)
 from ringstack.services.orchestration.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -35,12 +49,6 @@ from ringstack.services.orchestration.resources.base import (
     not_implemented,
     optional_strings,
 )
-from ringstack.services.orchestration.resources.listener_rules import (
-    CONDITION_FIELDS,
-    MATCH_ALL,
-    l7_action,
-    l7_rules,
-)
 from ringstack.services.orchestration.resources.network import BASE as NETWORKS
 from ringstack.services.orchestration.resources.network import LIST
 from ringstack.services.orchestration.resources.octavia import (
@@ -50,14 +58,6 @@ from ringstack.services.orchestration.resources.octavia import (
     call,
     choice,
     is_active,
-)
-from ringstack.services.orchestration.resources.target_groups import (
-    KEY_VALUES,
-    PREFIX,
-    is_balancer_active,
-    limited_to,
-    put_changes,
-    settings_of,
 )
 from ringstack.services.orchestration.template.resolver import has_unknown
 

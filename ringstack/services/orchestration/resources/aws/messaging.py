@@ -16,7 +16,7 @@ from core.errors import NotFound, Refused
 from core.json_types import JsonObject
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.fault import TemplateFault
-from ringstack.services.orchestration.resources.amazon import TAGS, tags_of, with_account_number
+from ringstack.services.orchestration.resources.aws.common import TAGS, tags_of, with_account_number
 from ringstack.services.orchestration.resources.base import (
     IN_PLACE,
     REPLACE,

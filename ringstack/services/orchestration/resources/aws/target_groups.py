@@ -22,7 +22,7 @@ from core.sql import rows
 from ringstack.services.ec2.mapping import ids
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.fault import TemplateFault
-from ringstack.services.orchestration.resources.amazon import (
+from ringstack.services.orchestration.resources.aws.common import (
     TAGS,
     find_stack_resource,
     name_and_tags,

@@ -14,7 +14,7 @@ from ringstack.services.ec2.mapping import resources
 from ringstack.services.ec2.mapping.ids import INSTANCE
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources.alarm import Alarm
-from ringstack.services.orchestration.resources.amazon import (
+from ringstack.services.orchestration.resources.aws.common import (
     find_stack_resource,
     with_account_number,
 )

@@ -17,7 +17,7 @@ from ringstack.services.ec2.mapping import gateways, ids, records, resources, ro
 from ringstack.services.ec2.mapping.ids import Kind
 from ringstack.services.ec2.mapping.tags import set_tags
 from ringstack.services.orchestration.db import stacks
-from ringstack.services.orchestration.resources.amazon import tags_of
+from ringstack.services.orchestration.resources.aws.common import tags_of
 from ringstack.services.orchestration.resources.base import ResourceContext, ResourceType
 from ringstack.services.orchestration.tables.resource import ResourceRow
 

@@ -17,8 +17,8 @@ from ringstack.services.ec2.mapping.security_groups import (
     Permission,
 )
 from ringstack.services.orchestration.fault import TemplateFault
-from ringstack.services.orchestration.resources.amazon import TAGS, validate_map
-from ringstack.services.orchestration.resources.amazon_mapped import (
+from ringstack.services.orchestration.resources.aws.common import TAGS, validate_map
+from ringstack.services.orchestration.resources.aws.mapped import (
     Mapped,
     fetch,
     project_resources,

@@ -24,8 +24,8 @@ from ringstack.services.ec2.mapping import (
 )
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.fault import TemplateFault
-from ringstack.services.orchestration.resources.amazon import TAGS
-from ringstack.services.orchestration.resources.amazon_mapped import (
+from ringstack.services.orchestration.resources.aws.common import TAGS
+from ringstack.services.orchestration.resources.aws.mapped import (
     ASSOCIATION,
     ATTACHMENT,
     GATEWAY,
@@ -38,7 +38,7 @@ from ringstack.services.orchestration.resources.amazon_mapped import (
     project_resources,
     text_tags,
 )
-from ringstack.services.orchestration.resources.amazon_security_group import (
+from ringstack.services.orchestration.resources.aws.security_group import (
     SecurityGroup,
     SecurityGroupEgress,
     SecurityGroupIngress,

@@ -33,24 +33,17 @@ from ringstack.services.orchestration.resources.base import (
     ResourceContext,
     not_implemented,
 )
-from ringstack.services.orchestration.resources.key_pair import KeyPair
-from ringstack.services.orchestration.resources.nova_api import (
-    BASE,
-    EXTENDED_MICROVERSION,
-    TAGS_MICROVERSION,
-    resolve_flavor,
-)
-from ringstack.services.orchestration.resources.rest_resource import RestResource
-from ringstack.services.orchestration.resources.server_disks import block_device_mappings
-from ringstack.services.orchestration.resources.server_group import ServerGroup
-from ringstack.services.orchestration.resources.server_interfaces import (
+from ringstack.services.orchestration.resources.nova.key_pair import KeyPair
+from ringstack.services.orchestration.resources.nova.server_disks import block_device_mappings
+from ringstack.services.orchestration.resources.nova.server_group import ServerGroup
+from ringstack.services.orchestration.resources.nova.server_interfaces import (
     attached_interfaces,
     delete_implicit_ports,
     network_request,
     plan_interfaces,
     sync_interfaces,
 )
-from ringstack.services.orchestration.resources.server_properties import (
+from ringstack.services.orchestration.resources.nova.server_properties import (
     CFNTOOLS,
     DISK,
     INTERFACE,
@@ -69,6 +62,13 @@ from ringstack.services.orchestration.resources.server_properties import (
     has_create_only_setting,
     is_port,
 )
+from ringstack.services.orchestration.resources.nova_api import (
+    BASE,
+    EXTENDED_MICROVERSION,
+    TAGS_MICROVERSION,
+    resolve_flavor,
+)
+from ringstack.services.orchestration.resources.rest_resource import RestResource
 from ringstack.services.orchestration.resources.volume import IMAGES, is_multiattach, resolve_image
 from ringstack.services.orchestration.template import user_data
 from ringstack.services.orchestration.template.resolver import UNKNOWN

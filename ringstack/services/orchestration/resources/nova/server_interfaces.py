@@ -11,11 +11,11 @@ from core.json_types import JsonObject
 from ringstack.services.orchestration.resources.base import ResourceContext
 from ringstack.services.orchestration.resources.network import BASE as NETWORKS
 from ringstack.services.orchestration.resources.network import Port, resolve_security_group
-from ringstack.services.orchestration.resources.nova_api import BASE
-from ringstack.services.orchestration.resources.server_properties import (
+from ringstack.services.orchestration.resources.nova.server_properties import (
     NetworkSpec,
     resolve_network_spec,
 )
+from ringstack.services.orchestration.resources.nova_api import BASE
 
 
 async def network_request(context: ResourceContext, entry: Mapping[str, Any]) -> dict[str, Any]:

@@ -14,9 +14,9 @@ from core.errors import NotFound, Refused
 from ringstack.services.ec2.mapping import instance_settings
 from ringstack.services.orchestration.db.stacks import CREATE, FAILED
 from ringstack.services.orchestration.fault import TemplateFault
-from ringstack.services.orchestration.resources.amazon import TAGS, tags_of, with_account_number
-from ringstack.services.orchestration.resources.amazon_mapped import peers
-from ringstack.services.orchestration.resources.amazon_user import (
+from ringstack.services.orchestration.resources.aws.common import TAGS, tags_of, with_account_number
+from ringstack.services.orchestration.resources.aws.mapped import peers
+from ringstack.services.orchestration.resources.aws.user import (
     IamResource,
     call_iam,
     generated_iam_name,

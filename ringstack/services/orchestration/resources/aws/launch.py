@@ -11,7 +11,7 @@ from ringstack.services.ec2.mapping import launch_templates, records, resources,
 from ringstack.services.ec2.mapping.ids import LAUNCH_TEMPLATE
 from ringstack.services.orchestration.db.stacks import ROLLBACK
 from ringstack.services.orchestration.fault import TemplateFault
-from ringstack.services.orchestration.resources.amazon_compute import Instance
+from ringstack.services.orchestration.resources.aws.compute import Instance
 from ringstack.services.orchestration.resources.base import (
     IN_PLACE,
     REPLACE,

@@ -10,14 +10,16 @@ from core.errors import NotFound
 from ringstack.services.ec2.mapping import launch_templates
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.fault import TemplateFault
-from ringstack.services.orchestration.resources import amazon_launch, target_groups
-from ringstack.services.orchestration.resources.amazon import (
+from ringstack.services.orchestration.resources.aws import launch as amazon_launch
+from ringstack.services.orchestration.resources.aws import target_groups
+from ringstack.services.orchestration.resources.aws.common import (
     TAGS,
     find_stack_resource,
     tags_of,
     validate_map,
 )
-from ringstack.services.orchestration.resources.amazon_compute import Instance
+from ringstack.services.orchestration.resources.aws.compute import Instance
+from ringstack.services.orchestration.resources.aws.target_groups import ARNS, MEMBER_TYPE
 from ringstack.services.orchestration.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -35,7 +37,6 @@ from ringstack.services.orchestration.resources.scaling import (
     AutoScalingGroup,
     ScalingPolicy,
 )
-from ringstack.services.orchestration.resources.target_groups import ARNS, MEMBER_TYPE
 from ringstack.services.orchestration.resources.update_policy import ROLLING
 from ringstack.services.orchestration.template.definition import MEMBERS
 from ringstack.services.orchestration.template.environment import Environment

@@ -22,21 +22,17 @@ from ringstack.services.ec2.mapping.addresses import assign_automatic
 from ringstack.services.ec2.mapping.interfaces import create as create_port
 from ringstack.services.orchestration.db.stacks import FAILED
 from ringstack.services.orchestration.fault import TemplateFault
-from ringstack.services.orchestration.resources import (
-    amazon_roles,
-    ec2_ids,
-    instance_updates,
-    volume,
-)
-from ringstack.services.orchestration.resources.amazon import (
+from ringstack.services.orchestration.resources import ec2_ids, volume
+from ringstack.services.orchestration.resources.aws import instance_updates, roles
+from ringstack.services.orchestration.resources.aws.common import (
     TAGS,
     Translated,
     name_and_tags,
     tags_of,
     validate_map,
 )
-from ringstack.services.orchestration.resources.amazon_mapped import fetch
-from ringstack.services.orchestration.resources.amazon_network import default_network
+from ringstack.services.orchestration.resources.aws.mapped import fetch
+from ringstack.services.orchestration.resources.aws.network import default_network
 from ringstack.services.orchestration.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -47,12 +43,12 @@ from ringstack.services.orchestration.resources.base import (
     ResourceType,
     not_implemented,
 )
-from ringstack.services.orchestration.resources.key_pair import KeyPair
 from ringstack.services.orchestration.resources.network import BASE as NETWORKS
+from ringstack.services.orchestration.resources.nova.key_pair import KeyPair
+from ringstack.services.orchestration.resources.nova.server import Server, launch
+from ringstack.services.orchestration.resources.nova.server_interfaces import attached_interfaces
+from ringstack.services.orchestration.resources.nova.server_properties import NetworkSpec
 from ringstack.services.orchestration.resources.nova_api import BASE
-from ringstack.services.orchestration.resources.server import Server, launch
-from ringstack.services.orchestration.resources.server_interfaces import attached_interfaces
-from ringstack.services.orchestration.resources.server_properties import NetworkSpec
 from ringstack.services.orchestration.template import user_data as user_data_format
 from ringstack.services.orchestration.template.hot import section
 from ringstack.services.orchestration.template.resolver import UNKNOWN, has_unknown
@@ -95,7 +91,7 @@ class Instance(ResourceType):
             "list", description="a list of Key and Value pairs", change=REPLACE
         ),
         "Tags": TAGS,
-        **amazon_roles.INSTANCE_PROPERTIES,
+        **roles.INSTANCE_PROPERTIES,
         **not_implemented("DisableApiTermination", "KernelId", "Monitoring", "PlacementGroupName"),
         **not_implemented("RamDiskId", "Tenancy"),
     }
@@ -209,7 +205,7 @@ class Instance(ResourceType):
         server_id = await launch(context, request)
         await instances.record_type(cloud, server_id, values["InstanceType"], flavor)
         await instances.record_zone(cloud, server_id, zone)
-        return await amazon_roles.configure_instance(context, server_id)
+        return await roles.configure_instance(context, server_id)
 
     async def _interface(
         self, context: ResourceContext, interface: Mapping[str, Any]
@@ -263,7 +259,7 @@ class Instance(ResourceType):
         if "UserData" in changed:
             user_data = _user_data(properties["UserData"] or "", context.row["metadata"])
             await context.request("PUT", path, {"server": {"user_data": user_data or None}})
-        await amazon_roles.update_instance(context, changed)
+        await roles.update_instance(context, changed)
         if "Volumes" in changed:
             instance_updates.plan_volumes(context)
         if "Tags" in changed:
