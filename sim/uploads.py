@@ -19,11 +19,11 @@ from core.env import Env
 from core.http.server import Body, Response
 from proxy.caller import Identity
 from proxy.quota import Quotas
-from proxy.s3 import complete, multipart
 from proxy.s3.call import Call
-from proxy.s3.route import Target
+from proxy.s3.operations import complete, multipart
+from proxy.s3.protocol.route import Target
+from proxy.s3.protocol.xml import parse
 from proxy.s3.sigv4 import ParsedSignature, Scope, Verified
-from proxy.s3.xml import parse
 from sim import history as h
 from sim.cluster import ProxyNode, SimCluster
 from sim.history import History

@@ -11,7 +11,8 @@ import hashlib
 from typing import Any
 
 from core.errors import NotFound, Refused, RingstackError
-from proxy.s3 import expiration, lifecycle
+from proxy.s3 import lifecycle
+from proxy.s3.operations import expiration
 from sim import history as h
 from sim.cluster import SimCluster
 from sim.env import EPOCH_US, SimEnv

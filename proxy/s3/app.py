@@ -38,7 +38,11 @@ from proxy.bucket_directory import BucketDirectory, BucketLocation
 from proxy.caller import ANONYMOUS_IDENTITY, AccessKey, Identity
 from proxy.notification.notifier import Notifier
 from proxy.quota import Quotas
-from proxy.s3 import (
+from proxy.s3 import encryption, listing, metadata, sigv2, sigv4, versioning
+from proxy.s3.audit import mark_bucket_change
+from proxy.s3.authorization import authorize_operation
+from proxy.s3.call import XML_TYPE, Call
+from proxy.s3.operations import (
     access,
     attributes,
     bucket,
@@ -47,25 +51,16 @@ from proxy.s3 import (
     copy,
     cors_handlers,
     delete,
-    encryption,
-    listing,
-    metadata,
     multipart,
     multipart_listing,
     notification,
     object_lock,
     post,
-    sigv2,
-    sigv4,
-    versioning,
     website_endpoint,
 )
-from proxy.s3 import object as object_
-from proxy.s3.audit import mark_bucket_change
-from proxy.s3.authorization import authorize_operation
-from proxy.s3.call import XML_TYPE, Call
-from proxy.s3.errors import S3Error, to_s3_error
-from proxy.s3.route import (
+from proxy.s3.operations import object as object_
+from proxy.s3.protocol.errors import S3Error, to_s3_error
+from proxy.s3.protocol.route import (
     BUCKET,
     OPERATIONS,
     Target,
@@ -76,10 +71,10 @@ from proxy.s3.route import (
     query_pairs,
     target_of,
 )
+from proxy.s3.protocol.xml import error_document
 from proxy.s3.sigv4 import Message, Verified, merge_query_headers
 from proxy.s3.storage_class import PolicyByClass
 from proxy.s3.versioning import marker_headers
-from proxy.s3.xml import error_document
 from proxy.traffic import BUCKET_CONTEXT_KEY
 from store.container import container_pins
 from store.contract import Deleted, Store

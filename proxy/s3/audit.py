@@ -7,9 +7,9 @@ from collections.abc import Callable, Sequence
 from core.http.message import Request
 from core.observability.audit import Operation
 from proxy.audit import OPERATION
-from proxy.s3 import control
-from proxy.s3.errors import S3Error
-from proxy.s3.route import BUCKET, Target, operation_of, parameters
+from proxy.s3.operations import control
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.route import BUCKET, Target, operation_of, parameters
 
 # These address a bucket, but change only objects.
 OBJECT_WRITES = frozenset({"DeleteObjects", "PostObject"})

@@ -32,9 +32,9 @@ from proxy.caller import Identity
 from proxy.encryption.envelope import kms_key_name
 from proxy.s3 import lock, upload
 from proxy.s3.call import Call
-from proxy.s3.condition import reveals_object
-from proxy.s3.errors import S3Error
-from proxy.s3.route import source_path
+from proxy.s3.protocol.condition import reveals_object
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.route import source_path
 from proxy.s3.sigv4 import parse_time
 from proxy.s3.versioning import format_version_id, version_of
 from proxy.snapshot import Snapshot

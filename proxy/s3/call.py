@@ -18,12 +18,12 @@ from proxy.caller import Identity
 from proxy.long_computation import compute
 from proxy.notification.notifier import Notifier
 from proxy.quota import Quotas
-from proxy.s3.errors import S3Error
 from proxy.s3.payload import Payload
-from proxy.s3.route import Target
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.route import Target
+from proxy.s3.protocol.xml import ELEMENTS_MAX, Node, parse
 from proxy.s3.sigv4 import Verified, iso_time
 from proxy.s3.storage_class import PolicyByClass
-from proxy.s3.xml import ELEMENTS_MAX, Node, parse
 from proxy.snapshot import Snapshot
 from store.contract import Store
 from store.record import OBJECTS, ObjectName

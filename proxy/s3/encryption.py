@@ -25,9 +25,9 @@ from proxy.encryption.store import EncryptedStore
 from proxy.encryption.view import SseParameters
 from proxy.s3.authorization import reauthorize
 from proxy.s3.call import Call, xml_response
-from proxy.s3.errors import S3Error, invalid_argument, not_implemented
+from proxy.s3.protocol.errors import S3Error, invalid_argument, not_implemented
+from proxy.s3.protocol.xml import Node, document, element, optional
 from proxy.s3.versioning import version_of
-from proxy.s3.xml import Node, document, element, optional
 from store import object_lock
 from store.contract import Store
 from store.record import ObjectRecord, StoredObject

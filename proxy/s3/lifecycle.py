@@ -14,8 +14,9 @@ import msgspec
 
 from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
-from proxy.s3 import storage_class, tagging
-from proxy.s3.errors import S3Error, invalid_argument
+from proxy.s3 import storage_class
+from proxy.s3.protocol import tagging
+from proxy.s3.protocol.errors import S3Error, invalid_argument
 from store import object_lock
 from store.record import ObjectRecord
 

@@ -11,11 +11,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from proxy.s3 import storage_class, tagging
-from proxy.s3.errors import S3Error
+from proxy.s3 import storage_class
 from proxy.s3.lifecycle import SECOND_US, Rule, Transition
+from proxy.s3.protocol import tagging
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.xml import Node, document, element
 from proxy.s3.sigv4 import iso_time
-from proxy.s3.xml import Node, document, element
 
 RULES_MAX = 1000
 ID_CHARS_MAX = 255

@@ -8,10 +8,10 @@ from typing import NamedTuple
 from core.http.server import Response
 from proxy.access.principal import canonical_id
 from proxy.s3.call import Call, xml_date, xml_response
-from proxy.s3.continuation_token import decode_token, encode_token
-from proxy.s3.errors import invalid_argument
+from proxy.s3.protocol.continuation_token import decode_token, encode_token
+from proxy.s3.protocol.errors import invalid_argument
+from proxy.s3.protocol.xml import document, element, escape, optional, url_encoded
 from proxy.s3.storage_class import STANDARD
-from proxy.s3.xml import document, element, escape, optional, url_encoded
 from store.record import ListQuery, ObjectPage, Summary
 
 KEYS_MAX = 1000

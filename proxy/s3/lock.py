@@ -12,9 +12,9 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 
 from core.http.server import header_text
-from proxy.s3.errors import S3Error, invalid_argument, not_implemented
+from proxy.s3.protocol.errors import S3Error, invalid_argument, not_implemented
+from proxy.s3.protocol.xml import Node, document, element
 from proxy.s3.sigv4 import iso_time
-from proxy.s3.xml import Node, document, element
 from store import object_lock
 from store.object_lock import BucketLock
 

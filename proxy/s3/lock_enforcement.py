@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from core.auth.sigv4 import UNSIGNED_PAYLOAD
-from proxy.s3 import checksum, chunked, lock
+from proxy.s3 import lock
 from proxy.s3.authorization import is_allowed, require_addressed
 from proxy.s3.call import Call
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol import checksum, chunked
+from proxy.s3.protocol.errors import S3Error
 from proxy.s3.versioning import version_of
 from store import object_lock as store_lock
 from store.record import ObjectRecord

@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from core.http.server import header_text, is_header_name
-from proxy.s3 import storage_class, tagging
-from proxy.s3.errors import S3Error, invalid_argument, not_implemented
+from proxy.s3 import storage_class
+from proxy.s3.protocol import tagging
+from proxy.s3.protocol.errors import S3Error, invalid_argument, not_implemented
 from store.record import STORAGE_CLASS, Draft, ObjectRecord
 
 DEFAULT_TYPE = "binary/octet-stream"

@@ -16,9 +16,9 @@ from collections.abc import AsyncIterator, Mapping
 from core import limits
 from core.auth.sigv4 import UNSIGNED_PAYLOAD
 from core.http.server import Body
-from proxy.s3 import checksum, chunked
-from proxy.s3.checksum import Algorithm, Hasher
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol import checksum, chunked
+from proxy.s3.protocol.checksum import Algorithm, Hasher
+from proxy.s3.protocol.errors import S3Error
 from proxy.s3.sigv4 import Verified
 
 PUT_BYTES_MAX = 5 * limits.GIB  # S3's limit for one PUT or one part.

@@ -21,7 +21,7 @@ import msgspec
 
 from core.auth.sigv4 import ALGORITHM, signing_key
 from proxy.s3 import sigv4
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol.errors import S3Error
 
 CONDITIONS_MAX = 1000
 _EXPIRATION = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d{1,9})?Z", re.ASCII)

@@ -22,12 +22,14 @@ from core.observability.request_scope import SIGNATURE
 from proxy.audit import name_caller
 from proxy.caller import AccessKey, Identity
 from proxy.encryption import envelope
-from proxy.s3 import metadata, sigv4, tagging, website_endpoint
+from proxy.s3 import metadata, sigv4
 from proxy.s3.app import VERIFIED_CONTEXT_KEY, S3Api
 from proxy.s3.authorization import has_full_access
 from proxy.s3.call import http_date
 from proxy.s3.lifecycle import expiration_headers
-from proxy.s3.object import add_checksum_headers, wants_checksum
+from proxy.s3.operations import website_endpoint
+from proxy.s3.operations.object import add_checksum_headers, wants_checksum
+from proxy.s3.protocol import tagging
 from proxy.traffic import BUCKET_CONTEXT_KEY
 from store import object_lock
 from store.cached_read import CachedReads

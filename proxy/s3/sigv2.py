@@ -16,9 +16,9 @@ import hmac
 from collections.abc import Mapping
 
 from core.auth.sigv4 import SKEW_MAX_S, UNSIGNED_PAYLOAD
-from proxy.s3 import chunked
-from proxy.s3.errors import S3Error
-from proxy.s3.route import is_selector
+from proxy.s3.protocol import chunked
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.route import is_selector
 from proxy.s3.sigv4 import (
     SECURITY_TOKEN,
     Message,

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from core.auth import sigv4
 from core.auth.sigv4 import ALGORITHM, SKEW_MAX_S, UNSIGNED_PAYLOAD
-from proxy.s3.errors import S3Error, check_header_value
+from proxy.s3.protocol.errors import S3Error, check_header_value
 
 DAY_S = 24 * 3600
 EXPIRES_MAX_S = 7 * DAY_S

@@ -14,7 +14,7 @@ from proxy.bucket_directory import BucketLocation
 from proxy.s3 import encryption
 from proxy.s3.authorization import require
 from proxy.s3.call import Call, http_date
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol.errors import S3Error
 from proxy.s3.versioning import marker_headers
 from proxy.snapshot import Snapshot
 from store.contract import Store

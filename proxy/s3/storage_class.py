@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from core.errors import Refused
 from core.http.server import header_text
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol.errors import S3Error
 from ring.policy import Policy
 from store.record import STORAGE_CLASS
 

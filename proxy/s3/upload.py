@@ -23,9 +23,9 @@ from urllib.parse import parse_qsl, urlencode
 from core.http.server import header_text
 from proxy.access.ownership import INITIATOR_ATTRIBUTE
 from proxy.access.principal import Principal
-from proxy.s3 import checksum
-from proxy.s3.checksum import Algorithm
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol import checksum
+from proxy.s3.protocol.checksum import Algorithm
+from proxy.s3.protocol.errors import S3Error
 from store.record import Draft, ObjectRecord, ObjectRow
 
 OPEN, COMPLETING, ABORTING = "open", "completing", "aborting"

@@ -13,9 +13,9 @@ from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.s3 import upload, upload_journal
 from proxy.s3.call import Call
-from proxy.s3.errors import S3Error
-from proxy.s3.multipart import CONCURRENT_MAX, abort_upload
-from proxy.s3.route import Target
+from proxy.s3.operations.multipart import CONCURRENT_MAX, abort_upload
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.route import Target
 from proxy.s3.sigv4 import Verified
 from store.concurrent import map_concurrently
 from store.contract import Store

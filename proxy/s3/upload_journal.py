@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 from core.errors import NotFound
 from proxy.caller import Identity
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol.errors import S3Error
 from store.contract import Store
 
 ACCOUNT = ".upload-journals"

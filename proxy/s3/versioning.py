@@ -8,10 +8,10 @@ from core.http.server import Headers, Response
 from proxy.access.principal import canonical_id
 from proxy.archive_names import archive_of
 from proxy.s3.call import Call, xml_date, xml_response
-from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.listing import NameEncoder, limit_of, name_encoder_of
+from proxy.s3.protocol.errors import S3Error, invalid_argument, not_implemented
+from proxy.s3.protocol.xml import document, element, escape, optional
 from proxy.s3.storage_class import STANDARD
-from proxy.s3.xml import document, element, escape, optional
 from store import object_lock
 from store.history import version_order
 from store.history.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED

@@ -22,7 +22,7 @@ from core.rpc.mtls import Trust
 from core.runtime import daemon
 from proxy.notification.selection import record_events
 from proxy.s3 import storage_class
-from proxy.s3.expiration import LifecycleWorker
+from proxy.s3.operations.expiration import LifecycleWorker
 from ring.epoch import Epoch
 from ring.store import RingStore
 from ringstack.noded import device_cluster_record

@@ -18,7 +18,7 @@ from core.http.server_certificate import certificate_expiry
 from core.installation import Config, Installation
 from core.observability import metric_catalog as catalog
 from core.observability.metric_catalog import Sample
-from proxy.s3.expiration import LifecycleWorker
+from proxy.s3.operations.expiration import LifecycleWorker
 from ringstack.noded.conductor import RingFiles
 from ringstack.noded.gossip import Gossip
 from store.cluster import Cluster

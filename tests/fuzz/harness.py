@@ -10,7 +10,7 @@ from typing import Protocol, cast
 # The prefixes of the modules that guide each target's fuzzer with their coverage.
 TARGETS = {
     "backup_archive": ("ringstack.noded.backup.archive", "blockd.backup.manifest", "tarfile"),
-    "chunked_body": ("proxy.s3.chunked",),
+    "chunked_body": ("proxy.s3.protocol.chunked",),
     # The search for a flipped bit would be too slow with instrumentation.
     "device_log": ("objectd.log.segment_", "objectd.log.writer", "objectd.device", "objectd.index"),
     "http_server": ("core.http", "core.api.server", "aiohttp.web_protocol"),

@@ -9,23 +9,13 @@ from hypothesis import strategies as st
 
 from core.auth.sigv4 import canonical_path
 from core.errors import Refused
-from proxy.s3 import (
-    acl,
-    checksum,
-    chunked,
-    condition,
-    form,
-    post_policy,
-    route,
-    sigv4,
-    tagging,
-    xml,
-)
-from proxy.s3 import range as range_
-from proxy.s3.chunked import Decoder, SignatureChain
-from proxy.s3.continuation_token import decode_token, encode_token
-from proxy.s3.copy import parse_copy_source
-from proxy.s3.errors import S3Error, to_s3_error
+from proxy.s3 import post_policy, sigv4
+from proxy.s3.operations.copy import parse_copy_source
+from proxy.s3.protocol import acl, checksum, chunked, condition, form, route, tagging, xml
+from proxy.s3.protocol import range as range_
+from proxy.s3.protocol.chunked import Decoder, SignatureChain
+from proxy.s3.protocol.continuation_token import decode_token, encode_token
+from proxy.s3.protocol.errors import S3Error, to_s3_error
 from proxy.s3.sigv4 import Message
 
 LINE = st.text(st.characters(max_codepoint=255), max_size=200)

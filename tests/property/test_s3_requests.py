@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from core.http.server import Body, Request
 from proxy.s3.app import S3Api
-from proxy.s3.xml import parse
+from proxy.s3.protocol.xml import parse
 from tests.model.memory_store import MemoryStore
 from tests.support.static_authenticator import StaticAuthenticator
 from tests.unit.proxy_s3.s3_harness import CREDENTIALS, POLICIES

@@ -24,7 +24,7 @@ from core.observability.log_files import rotated_files
 from core.observability.request_scope import ANONYMOUS_ACTOR, TOKEN, Actor
 from core.runtime import daemon_log
 from core.settings.log import LogSettings
-from proxy.s3.route import BUCKET, OPERATIONS
+from proxy.s3.protocol.route import BUCKET, OPERATIONS
 from ringstack.dashboard.app import LOGIN_PATHS
 from ringstack.dashboard.routes import PAGES
 from ringstack.services.iam.app import IAM, STS

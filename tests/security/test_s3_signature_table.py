@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import pytest
 
-from proxy.s3.route import BUCKET, OBJECT, OPERATIONS
+from proxy.s3.protocol.route import BUCKET, OBJECT, OPERATIONS
 from tests.model.memory_store import MemoryStore
 from tests.unit.proxy_s3.s3_harness import POLICIES, S3Harness
 from tests.unit.proxy_s3.signer import HEADER, MODES, NONE, QUERY, Signer

@@ -24,8 +24,8 @@ from core.jobs.queue import Job, JobQueue, NoParameters, Requester, job_table
 from core.real import RealEnv
 from imaged.formats.vmdk import descriptor_problems
 from imaged.worker import CONCURRENT_JOBS
-from proxy.s3.errors import S3Error
-from proxy.s3.form import FormParser, boundary_of
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.form import FormParser, boundary_of
 from proxy.swift.tar_reader import TarReader, decompress
 from tests.support.cost_limit import CostLimit
 from tests.support.databases import open_database

@@ -6,8 +6,8 @@ import hashlib
 import hmac
 import re
 
-from proxy.s3 import chunked
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol import chunked
+from proxy.s3.protocol.errors import S3Error
 from tests.fuzz.harness import split
 
 VARIANTS = (chunked.SIGNED, chunked.SIGNED_TRAILER, chunked.UNSIGNED_TRAILER)

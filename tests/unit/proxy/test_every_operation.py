@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from proxy.access.principal import canonical_id
-from proxy.s3.route import OBJECT, OPERATIONS
+from proxy.s3.protocol.route import OBJECT, OPERATIONS
 from tests.unit.proxy.callers import create_store, policy
 
 PARTNER = canonical_id("AUTH_partner")

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 import proxy
-from proxy.s3 import control
-from proxy.s3.expiration import LifecycleWorker
-from proxy.s3.route import OPERATIONS
+from proxy.s3.operations import control
+from proxy.s3.operations.expiration import LifecycleWorker
+from proxy.s3.protocol.route import OPERATIONS
 from proxy.swift import app as swift_app
 from store import object_lock
 from store.contract import Store

@@ -19,8 +19,8 @@ from proxy.notification import rules
 from proxy.notification.backlog_report import backlog_samples
 from proxy.notification.notifier import Notifier
 from proxy.notification.selection import CONSUMER, record_events
-from proxy.s3.expiration import LifecycleWorker
 from proxy.s3.lifecycle import DAY_US
+from proxy.s3.operations.expiration import LifecycleWorker
 from ringstack.apid.operate.event_checks import backlog_findings
 from ringstack.services.queues.engine import queues, subscriptions
 from ringstack.services.queues.engine.records import Queue, Subscription, Topic

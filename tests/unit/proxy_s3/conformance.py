@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from proxy.s3.app import HANDLERS
-from proxy.s3.route import OPERATIONS
+from proxy.s3.protocol.route import OPERATIONS
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-s3.md"
 _ROW = re.compile(r"^\| (\w+) \| (?:yes|no \(501\)) \| (.*) \|\n", re.MULTILINE)

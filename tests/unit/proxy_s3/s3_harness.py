@@ -14,8 +14,8 @@ from core.http.server import HttpServer
 from core.limits import IDLE_TIMEOUT_S
 from core.real import RealEnv
 from proxy.s3.app import S3Api
-from proxy.s3.xml import Node
-from proxy.s3.xml import parse as parse_xml
+from proxy.s3.protocol.xml import Node
+from proxy.s3.protocol.xml import parse as parse_xml
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator

@@ -11,10 +11,10 @@ from proxy.access.principal import canonical_id
 from proxy.bucket_directory import BucketDirectory
 from proxy.caller import Identity
 from proxy.quota import Quotas
-from proxy.s3 import access
 from proxy.s3.call import Call
-from proxy.s3.errors import S3Error
-from proxy.s3.route import Target
+from proxy.s3.operations import access
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.route import Target
 from proxy.s3.sigv4 import unsigned
 from tests.support.static_authenticator import StaticAuthenticator
 from tests.unit.proxy_s3.s3_harness import CREDENTIALS

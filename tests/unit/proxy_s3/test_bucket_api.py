@@ -231,7 +231,7 @@ def test_virtual_host_style_reaches_the_same_bucket(harness, bucket):
 def test_store_errors_map_to_server_error_statuses(harness):
     """The endpoint maps Unavailable to 503, Full to 507 and Corrupt to 500."""
     from core.errors import Corrupt, Full, Unavailable, UnknownOutcome
-    from proxy.s3.errors import to_s3_error
+    from proxy.s3.protocol.errors import to_s3_error
 
     for error, status in (
         (Unavailable("x"), 503),

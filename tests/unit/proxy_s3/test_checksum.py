@@ -6,9 +6,9 @@ import base64
 
 import pytest
 
-from proxy.s3 import checksum
-from proxy.s3.checksum import ALGORITHMS
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol import checksum
+from proxy.s3.protocol.checksum import ALGORITHMS
+from proxy.s3.protocol.errors import S3Error
 
 CHECK_VALUES = {  # Checksums of b"123456789", from the algorithm catalogues.
     "CRC32": "cbf43926",

@@ -7,8 +7,8 @@ import zlib
 
 import pytest
 
-from proxy.s3 import checksum
-from proxy.s3.checksum import ALGORITHMS
+from proxy.s3.protocol import checksum
+from proxy.s3.protocol.checksum import ALGORITHMS
 from tests.unit.proxy_s3.s3_requests import BIG, Upload, client_error
 from tests.unit.proxy_s3.signer import MODES, SIGNED_TRAILER, UNSIGNED_TRAILER
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from core.auth.sigv4 import signing_key
-from proxy.s3 import chunked
-from proxy.s3.chunked import Decoder, SignatureChain
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol import chunked
+from proxy.s3.protocol.chunked import Decoder, SignatureChain
+from proxy.s3.protocol.errors import S3Error
 
 KEY = signing_key("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", "20130524", "us-east-1", "s3")
 STAMP, SCOPE = "20130524T000000Z", "20130524/us-east-1/s3/aws4_request"

@@ -7,8 +7,8 @@ from datetime import timedelta
 import pytest
 
 from core.errors import PreconditionFailed
-from proxy.s3.copy import parse_copy_source
-from proxy.s3.errors import S3Error
+from proxy.s3.operations.copy import parse_copy_source
+from proxy.s3.protocol.errors import S3Error
 from tests.unit.proxy_s3.s3_harness import S3Harness
 from tests.unit.proxy_s3.s3_requests import client_error
 

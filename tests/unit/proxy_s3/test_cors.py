@@ -6,10 +6,10 @@ import pytest
 from botocore.exceptions import ClientError
 
 from core.auth.s3_signature import FOR_ORIGIN, Account, path_of, signed_url
-from proxy.s3 import cors
-from proxy.s3.cors import CorsRequest, Rule
-from proxy.s3.errors import S3Error
-from proxy.s3.xml import parse
+from proxy.s3.protocol import cors
+from proxy.s3.protocol.cors import CorsRequest, Rule
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.xml import parse
 from tests.unit.proxy_s3.s3_harness import S3Harness
 from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY, RawRequest
 

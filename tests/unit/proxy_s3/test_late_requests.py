@@ -17,8 +17,8 @@ from core.errors import NotFound, RingstackError
 from core.http.server import Response
 from core.limits import GIB, MIB, OBJECT_BYTES_MAX
 from proxy import expirer
-from proxy.s3 import complete, copy, multipart, multipart_listing
-from proxy.s3.xml import parse
+from proxy.s3.operations import complete, copy, multipart, multipart_listing
+from proxy.s3.protocol.xml import parse
 from sim.uploads import Handler, build_call, completion_document
 from store import names
 from store.cluster_store import ClusterStore

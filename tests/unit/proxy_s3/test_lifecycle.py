@@ -11,11 +11,11 @@ import pytest
 from botocore.exceptions import ClientError
 
 from core.errors import Corrupt, Unavailable
-from proxy.s3.errors import S3Error
-from proxy.s3.expiration import ACCOUNT, CONTAINER, LifecycleCounts, LifecycleWorker
 from proxy.s3.lifecycle import ATTRIBUTE, DAY_US, Rule, encode_rules, rules_of
 from proxy.s3.lifecycle_xml import _date_us, parse_document, render
-from proxy.s3.xml import parse
+from proxy.s3.operations.expiration import ACCOUNT, CONTAINER, LifecycleCounts, LifecycleWorker
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.xml import parse
 from store.record import ListQuery
 
 MATCH_ALL = {"Prefix": ""}
@@ -203,7 +203,7 @@ def test_deleted_rules_expire_nothing(harness, s3, bucket) -> None:
 
 
 def test_expiration_covers_all_listing_pages(harness, s3, bucket, monkeypatch) -> None:
-    monkeypatch.setattr("proxy.s3.expiration.PAGE", 3)
+    monkeypatch.setattr("proxy.s3.operations.expiration.PAGE", 3)
     for number in range(10):
         s3.put_object(Bucket=bucket, Key=f"{number}", Body=b"x")
     put_rules(s3, bucket, rule(Filter={"Prefix": ""}))
@@ -295,7 +295,7 @@ def test_uploads_survive_if_their_rule_is_removed_mid_pass(
 def test_interrupted_pass_does_not_skip_objects_on_later_days(
     harness, s3, bucket, monkeypatch
 ) -> None:
-    monkeypatch.setattr("proxy.s3.expiration.PAGE", 1)
+    monkeypatch.setattr("proxy.s3.operations.expiration.PAGE", 1)
     for key in "abc":
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
     put_rules(s3, bucket, rule(Expiration={"Days": 3}))
@@ -324,7 +324,7 @@ def test_date_beyond_year_9999_is_rejected() -> None:
 def test_failed_delete_is_retried_and_does_not_block_others(
     harness, s3, bucket, monkeypatch
 ) -> None:
-    monkeypatch.setattr("proxy.s3.expiration.PAGE", 1)
+    monkeypatch.setattr("proxy.s3.operations.expiration.PAGE", 1)
     for key in "abc":
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
     put_rules(s3, bucket, rule())
@@ -363,7 +363,7 @@ def test_misplaced_filter_is_rejected_instead_of_matching_all(condition) -> None
 def test_failures_before_an_interruption_are_retried_the_same_day(
     harness, s3, bucket, monkeypatch
 ) -> None:
-    monkeypatch.setattr("proxy.s3.expiration.PAGE", 1)
+    monkeypatch.setattr("proxy.s3.operations.expiration.PAGE", 1)
     for key in "abc":
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
     put_rules(s3, bucket, rule())

@@ -8,8 +8,8 @@ import pytest
 
 from proxy import large_objects
 from proxy.s3 import lock
-from proxy.s3.errors import S3Error
-from proxy.s3.xml import parse
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.xml import parse
 from store.object_lock import BucketLock
 from store.record import Draft
 from tests.unit.proxy_s3.s3_requests import client_error, store_object

@@ -7,8 +7,8 @@ import hashlib
 
 import pytest
 
-from proxy.s3.errors import S3Error
-from proxy.s3.form import FormParser, boundary_of
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.form import FormParser, boundary_of
 from tests.unit.proxy_s3.post_forms import (
     BOUNDARY,
     encode_form,

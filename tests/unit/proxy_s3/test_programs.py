@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 import pytest
 from botocore.exceptions import ClientError
 
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol.errors import S3Error
 from proxy.s3.sigv4 import merge_query_headers
 from tests.support.stalled_client import stall
 from tests.unit.proxy_s3.signer import (

@@ -5,10 +5,10 @@ from __future__ import annotations
 import botocore.session
 import pytest
 
-from proxy.s3 import route
 from proxy.s3.app import HANDLERS
-from proxy.s3.errors import S3Error
-from proxy.s3.route import BUCKET, OBJECT, OPERATIONS, Target, operation_of, target_of
+from proxy.s3.protocol import route
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.route import BUCKET, OBJECT, OPERATIONS, Target, operation_of, target_of
 from tests.unit.proxy_s3 import conformance
 
 DOMAINS = ("localhost", "s3.localhost")

@@ -17,8 +17,8 @@ from botocore.exceptions import BotoCoreError, ClientError
 from lxml import etree
 
 from core.real import RealEnv
-from proxy.s3.errors import MESSAGES
-from proxy.s3.route import OPERATIONS
+from proxy.s3.protocol.errors import MESSAGES
+from proxy.s3.protocol.route import OPERATIONS
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
 from tests.unit.proxy_s3.s3_harness import POLICIES, S3Harness

@@ -12,8 +12,8 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from proxy.s3 import sigv2
-from proxy.s3.errors import S3Error
-from proxy.s3.route import query_pairs
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.route import query_pairs
 from proxy.s3.sigv4 import Message
 
 KEY = "AKIAIOSFODNN7EXAMPLE"

@@ -10,8 +10,8 @@ from botocore.exceptions import ClientError
 
 from core.errors import Refused
 from core.real import RealEnv
-from proxy.s3.expiration import LifecycleCounts, LifecycleWorker
 from proxy.s3.lifecycle import DAY_US
+from proxy.s3.operations.expiration import LifecycleCounts, LifecycleWorker
 from proxy.s3.storage_class import transition_target, validate_mapping
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES

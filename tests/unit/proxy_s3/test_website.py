@@ -8,10 +8,10 @@ from typing import NamedTuple
 import pytest
 from botocore.exceptions import ClientError
 
-from proxy.s3 import website
-from proxy.s3.errors import S3Error
-from proxy.s3.website import Redirect, Rule, Website, redirect_url
-from proxy.s3.xml import parse
+from proxy.s3.protocol import website
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.website import Redirect, Rule, Website, redirect_url
+from proxy.s3.protocol.xml import parse
 from tests.unit.proxy_s3.s3_harness import CREDENTIALS, HttpResponse, S3Harness
 from tests.unit.proxy_s3.signer import RawRequest
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from lxml import etree
 
-from proxy.s3 import xml
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol import xml
+from proxy.s3.protocol.errors import S3Error
 from tests.support.cost_limit import CostLimit
 
 BILLION_LAUGHS = b"""<?xml version="1.0"?>

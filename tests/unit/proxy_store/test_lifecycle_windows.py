@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from proxy.s3 import expiration, lifecycle
+from proxy.s3 import lifecycle
 from proxy.s3.lifecycle import DAY_US, Rule
+from proxy.s3.operations import expiration
 from store import names
 from store.history import version_order, versions
 from store.record import ListQuery, ObjectRecord, Versions

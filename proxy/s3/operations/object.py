@@ -10,16 +10,7 @@ from core.http.server import Response
 from proxy.access.condition import request_tag_conditions
 from proxy.notification.rules import TAGGING_DELETE, TAGGING_PUT
 from proxy.notification.selection import name_event
-from proxy.s3 import (
-    access,
-    checksum,
-    encryption,
-    lock_enforcement,
-    metadata,
-    storage_class,
-    tagging,
-    xml,
-)
+from proxy.s3 import encryption, lock_enforcement, metadata, storage_class
 from proxy.s3.authorization import (
     authorize_with_body,
     commit_check,
@@ -28,11 +19,13 @@ from proxy.s3.authorization import (
     require_addressed,
 )
 from proxy.s3.call import Call, http_date, xml_response
-from proxy.s3.condition import delete_condition, read_condition, write_condition
-from proxy.s3.errors import S3Error, check_header_value, invalid_argument
 from proxy.s3.lifecycle import expiration_headers
+from proxy.s3.operations import access
 from proxy.s3.payload import Payload, require_length
-from proxy.s3.range import Span, span_of
+from proxy.s3.protocol import checksum, tagging, xml
+from proxy.s3.protocol.condition import delete_condition, read_condition, write_condition
+from proxy.s3.protocol.errors import S3Error, check_header_value, invalid_argument
+from proxy.s3.protocol.range import Span, span_of
 from proxy.s3.source import Source, open_source, prime_stream, read_object
 from proxy.s3.versioning import format_version_id, new_version_headers, version_headers, version_of
 from store import object_lock

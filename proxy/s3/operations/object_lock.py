@@ -6,9 +6,9 @@ from core.http.server import Response
 from proxy.s3 import lock
 from proxy.s3.authorization import authorize_with_body, reauthorize
 from proxy.s3.call import Call, xml_response
-from proxy.s3.errors import S3Error
 from proxy.s3.metadata import redraft
-from proxy.s3.object import may_bypass
+from proxy.s3.operations.object import may_bypass
+from proxy.s3.protocol.errors import S3Error
 from proxy.s3.source import read_object
 from proxy.s3.versioning import version_of
 from store import object_lock as store_lock

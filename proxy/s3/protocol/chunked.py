@@ -16,7 +16,7 @@ import hmac
 from typing import NamedTuple
 
 from core import limits
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol.errors import S3Error
 
 SIGNED = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
 SIGNED_TRAILER = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"

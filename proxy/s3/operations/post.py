@@ -18,29 +18,21 @@ from proxy.authorization import write_context
 from proxy.caller import ANONYMOUS_IDENTITY, AccessKeyLookup, Identity
 from proxy.notification.rules import POST
 from proxy.notification.selection import name_event
-from proxy.s3 import (
-    access,
-    acl,
-    checksum,
-    encryption,
-    lock,
-    metadata,
-    post_policy,
-    storage_class,
-    tagging,
-)
+from proxy.s3 import encryption, lock, metadata, post_policy, storage_class
 from proxy.s3.authorization import commit_check, require_addressed
 from proxy.s3.call import Call, xml_response
-from proxy.s3.checksum import Algorithm, Hasher
-from proxy.s3.errors import S3Error, check_header_value, not_implemented
-from proxy.s3.form import FormParser, boundary_of
+from proxy.s3.operations import access
 from proxy.s3.payload import PUT_BYTES_MAX, hex_of_md5, too_large
 from proxy.s3.post_policy import LengthRange, Policy
-from proxy.s3.route import check_key
+from proxy.s3.protocol import acl, checksum, tagging
+from proxy.s3.protocol.checksum import Algorithm, Hasher
+from proxy.s3.protocol.errors import S3Error, check_header_value, not_implemented
+from proxy.s3.protocol.form import FormParser, boundary_of
+from proxy.s3.protocol.route import check_key
+from proxy.s3.protocol.xml import document, echo, element, parse, url_encoded
 from proxy.s3.sigv4 import parse_time
 from proxy.s3.storage_class import PolicyByClass
 from proxy.s3.versioning import version_headers
-from proxy.s3.xml import document, echo, element, parse, url_encoded
 from store.record import BodyDigest, Draft, StoredObject
 
 _HEADERS = ("cache-control", "content-disposition", "content-encoding", "expires")

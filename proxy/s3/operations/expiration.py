@@ -28,10 +28,10 @@ from proxy.notification.selection import BY_LIFECYCLE
 from proxy.quota import Quotas
 from proxy.s3 import lifecycle, storage_class, upload
 from proxy.s3.call import Call
-from proxy.s3.errors import S3Error
 from proxy.s3.lifecycle import DAY_US, SECOND_US, Rule
-from proxy.s3.multipart import abort_upload
-from proxy.s3.route import Target
+from proxy.s3.operations.multipart import abort_upload
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.route import Target
 from proxy.s3.sigv4 import Verified
 from proxy.s3.storage_class import PolicyByClass
 from store.concurrent import map_concurrently

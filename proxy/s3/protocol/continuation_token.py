@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import binascii
 
-from proxy.s3.errors import invalid_argument
+from proxy.s3.protocol.errors import invalid_argument
 
 
 def encode_token(name: str) -> str:

@@ -12,25 +12,18 @@ from collections.abc import AsyncIterator, Collection, Sequence
 from core.errors import NotFound, UnknownOutcome
 from core.http.server import Response
 from core.limits import LISTING_LIMIT_MAX
-from proxy.s3 import (
-    access,
-    checksum,
-    encryption,
-    lock_enforcement,
-    metadata,
-    storage_class,
-    upload,
-    upload_journal,
-)
+from proxy.s3 import encryption, lock_enforcement, metadata, storage_class, upload, upload_journal
 from proxy.s3.call import Call, xml_date, xml_response
-from proxy.s3.copy import compute_checksum, source_headers, with_source
-from proxy.s3.errors import S3Error
 from proxy.s3.lifecycle import abort_headers
-from proxy.s3.object import parse_part_number
+from proxy.s3.operations import access
+from proxy.s3.operations.copy import compute_checksum, source_headers, with_source
+from proxy.s3.operations.object import parse_part_number
 from proxy.s3.payload import PUT_BYTES_MAX, Payload, require_length, too_large
-from proxy.s3.range import Span, copy_span
+from proxy.s3.protocol import checksum
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.range import Span, copy_span
+from proxy.s3.protocol.xml import document, echo, element
 from proxy.s3.source import Source
-from proxy.s3.xml import document, echo, element
 from store.concurrent import map_concurrently
 from store.record import (
     PARTS,

@@ -17,8 +17,8 @@ import msgspec
 from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from core.http.server import header_text, is_header_name
-from proxy.s3.errors import S3Error, invalid_argument
-from proxy.s3.xml import Node, document, element, optional
+from proxy.s3.protocol.errors import S3Error, invalid_argument
+from proxy.s3.protocol.xml import Node, document, element, optional
 
 ATTRIBUTE = "s3:cors"
 RULES_MAX = 100

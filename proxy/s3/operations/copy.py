@@ -17,27 +17,21 @@ from proxy.bucket_directory import BucketLocation
 from proxy.encryption.bucket_default import default_encryption_of
 from proxy.notification.rules import COPY as COPY_EVENT
 from proxy.notification.selection import name_event
-from proxy.s3 import (
-    access,
-    checksum,
-    encryption,
-    lock_enforcement,
-    metadata,
-    storage_class,
-    tagging,
-)
+from proxy.s3 import encryption, lock_enforcement, metadata, storage_class
 from proxy.s3.authorization import commit_check, hide_if_missing, require, require_addressed
 from proxy.s3.call import Call, xml_date, xml_response
-from proxy.s3.checksum import Algorithm
-from proxy.s3.condition import decide_copy_source, read_condition, write_condition
-from proxy.s3.errors import S3Error, invalid_argument, to_s3_error
 from proxy.s3.lifecycle import expiration_headers
-from proxy.s3.object import render_checksum
+from proxy.s3.operations import access
+from proxy.s3.operations.object import render_checksum
 from proxy.s3.payload import PUT_BYTES_MAX
-from proxy.s3.route import check_key, source_path
+from proxy.s3.protocol import checksum, tagging
+from proxy.s3.protocol.checksum import Algorithm
+from proxy.s3.protocol.condition import decide_copy_source, read_condition, write_condition
+from proxy.s3.protocol.errors import S3Error, invalid_argument, to_s3_error
+from proxy.s3.protocol.route import check_key, source_path
+from proxy.s3.protocol.xml import document, element
 from proxy.s3.source import Source, open_source
 from proxy.s3.versioning import format_version_id, parse_version_id, version_headers
-from proxy.s3.xml import document, element
 from proxy.snapshot import Snapshot
 from store.history.versions import ATTRIBUTE as VERSIONING
 from store.objects.decision import source_unchanged_check

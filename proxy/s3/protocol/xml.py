@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from lxml import etree
 
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol.errors import S3Error
 
 NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 DECLARATION = '<?xml version="1.0" encoding="UTF-8"?>\n'

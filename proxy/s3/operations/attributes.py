@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from core.http.server import Response
-from proxy.s3 import checksum
 from proxy.s3.call import Call, http_date, xml_response
-from proxy.s3.errors import invalid_argument
 from proxy.s3.listing import KEYS_MAX
-from proxy.s3.object import render_checksum
+from proxy.s3.operations.object import render_checksum
+from proxy.s3.protocol import checksum
+from proxy.s3.protocol.errors import invalid_argument
+from proxy.s3.protocol.xml import document, element
 from proxy.s3.source import open_source
 from proxy.s3.storage_class import class_of
 from proxy.s3.versioning import version_headers, version_of
-from proxy.s3.xml import document, element
 from store.record import ObjectRecord, PartMark
 
 NAMES = frozenset({"ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"})

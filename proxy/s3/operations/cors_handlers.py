@@ -17,10 +17,10 @@ from core.auth.s3_signature import FOR_ORIGIN
 from core.errors import RingstackError
 from core.http.server import Request, Response
 from proxy.bucket_directory import BucketDirectory
-from proxy.s3 import cors
 from proxy.s3.call import Call, xml_response
-from proxy.s3.errors import S3Error
-from proxy.s3.route import Target, query_pairs
+from proxy.s3.protocol import cors
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.route import Target, query_pairs
 
 NOT_ALLOWED = (
     "CORSResponse: This CORS request is not allowed. This is usually because the evalution of "

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from core.errors import Refused
 from core.http.multipart_form import End, Event, FormEvents, Part, form_boundary
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol.errors import S3Error
 
 FIELD_BYTES_MAX = 20 * 1024  # S3's limit for all fields together.
 HEADER_BYTES_MAX = 8 * 1024

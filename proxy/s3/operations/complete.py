@@ -24,13 +24,11 @@ from core import limits
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
 from core.http.server import Response
 from proxy.long_computation import compute
-from proxy.s3 import checksum, encryption, storage_class, upload
+from proxy.s3 import encryption, storage_class, upload
 from proxy.s3.authorization import commit_check, reauthorize
 from proxy.s3.call import Call, xml_response
-from proxy.s3.condition import write_condition
-from proxy.s3.errors import S3Error
 from proxy.s3.lifecycle import expiration_headers
-from proxy.s3.multipart import (
+from proxy.s3.operations.multipart import (
     CONCURRENT_MAX,
     cancel_completion,
     delete_upload,
@@ -38,10 +36,13 @@ from proxy.s3.multipart import (
     no_such_upload,
     part_rows,
 )
-from proxy.s3.object import render_checksum
+from proxy.s3.operations.object import render_checksum
+from proxy.s3.protocol import checksum
+from proxy.s3.protocol.condition import write_condition
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.xml import Node, document, echo, element, url_encoded
 from proxy.s3.upload import Part
 from proxy.s3.versioning import new_version_headers
-from proxy.s3.xml import Node, document, echo, element, url_encoded
 from store.concurrent import map_concurrently
 from store.record import PARTS, Draft, ObjectRecord, PartMark, StoredObject
 

@@ -11,11 +11,11 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from core.http.server import Response
-from proxy.s3 import tagging
 from proxy.s3.call import Call, xml_response
-from proxy.s3.errors import S3Error, invalid_argument, not_implemented
-from proxy.s3.route import Target, percent_decode
-from proxy.s3.xml import document, element
+from proxy.s3.protocol import tagging
+from proxy.s3.protocol.errors import S3Error, invalid_argument, not_implemented
+from proxy.s3.protocol.route import Target, percent_decode
+from proxy.s3.protocol.xml import document, element
 
 ACCOUNT_HEADER = b"x-amz-account-id"
 _TAGS = "/v20180820/tags/"

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from urllib.parse import unquote_to_bytes
 
 from core import limits
-from proxy.s3.errors import S3Error, not_implemented
+from proxy.s3.protocol.errors import S3Error, not_implemented
 
 SERVICE = "service"
 BUCKET = "bucket"

@@ -8,15 +8,15 @@ from typing import NamedTuple
 from core.errors import RingstackError
 from core.http.server import Response
 from proxy.authorization import is_allowed_by_role, write_context
-from proxy.s3 import checksum
 from proxy.s3.authorization import ConditionValues, commit_check, require
 from proxy.s3.call import Call, xml_response
-from proxy.s3.condition import WriteCondition, entry_condition
-from proxy.s3.errors import S3Error, to_s3_error
-from proxy.s3.object import DeleteResult, delete_object_or_version, wants_bypass
-from proxy.s3.route import check_key
+from proxy.s3.operations.object import DeleteResult, delete_object_or_version, wants_bypass
+from proxy.s3.protocol import checksum
+from proxy.s3.protocol.condition import WriteCondition, entry_condition
+from proxy.s3.protocol.errors import S3Error, to_s3_error
+from proxy.s3.protocol.route import check_key
+from proxy.s3.protocol.xml import Node, document, element
 from proxy.s3.versioning import format_version_id, parse_version_id
-from proxy.s3.xml import Node, document, element
 from proxy.snapshot import Snapshot
 from store.concurrent import map_concurrently
 from store.contract import Check, VersionDelete

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from proxy.s3.errors import S3Error, invalid_argument
+from proxy.s3.protocol.errors import S3Error, invalid_argument
 
 
 class Span(NamedTuple):

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from urllib.parse import quote, unquote_plus
 
-from proxy.s3.errors import S3Error
-from proxy.s3.xml import Node, document, element
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.xml import Node, document, element
 
 ATTRIBUTE = "s3:tags"
 OBJECT_TAGS_MAX = 10

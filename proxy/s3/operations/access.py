@@ -17,13 +17,14 @@ from proxy.access.public_access_block import PublicAccessBlock, public_access_bl
 from proxy.access.public_policy import is_public
 from proxy.notification.rules import ACL_PUT
 from proxy.notification.selection import name_event
-from proxy.s3 import acl, metadata
+from proxy.s3 import metadata
 from proxy.s3.authorization import check_new_object_acl, reauthorize
 from proxy.s3.call import Call, xml_response
-from proxy.s3.errors import S3Error, invalid_argument
+from proxy.s3.protocol import acl
+from proxy.s3.protocol.errors import S3Error, invalid_argument
+from proxy.s3.protocol.xml import Node, document, element
 from proxy.s3.source import read_object
 from proxy.s3.versioning import version_of
-from proxy.s3.xml import Node, document, element
 from store.record import Draft, ObjectRecord
 
 WRITE_ACTIONS = ("s3:PutObject",)  # Actions that let other accounts create objects in a bucket.

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple, Protocol
 import anycrc
 import xxhash
 
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol.errors import S3Error
 
 COMPOSITE = "COMPOSITE"
 FULL_OBJECT = "FULL_OBJECT"

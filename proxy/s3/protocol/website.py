@@ -18,8 +18,8 @@ import msgspec
 
 from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
-from proxy.s3.errors import S3Error, invalid_argument
-from proxy.s3.xml import Node, document, element
+from proxy.s3.protocol.errors import S3Error, invalid_argument
+from proxy.s3.protocol.xml import Node, document, element
 
 ATTRIBUTE = "s3:website"
 RULES_MAX = 50

@@ -15,12 +15,14 @@ from core.errors import Conflict, NotFound
 from core.http.server import Response
 from proxy.access import acl, ownership
 from proxy.access.principal import canonical_id
-from proxy.s3 import access, expiration, lifecycle, lifecycle_xml, tagging
+from proxy.s3 import lifecycle, lifecycle_xml
 from proxy.s3.authorization import require_addressed
 from proxy.s3.call import XML_TYPE, Call, xml_date, xml_response
-from proxy.s3.continuation_token import decode_token, encode_token
-from proxy.s3.errors import S3Error, invalid_argument, not_implemented
-from proxy.s3.xml import document, element, optional
+from proxy.s3.operations import access, expiration
+from proxy.s3.protocol import tagging
+from proxy.s3.protocol.continuation_token import decode_token, encode_token
+from proxy.s3.protocol.errors import S3Error, invalid_argument, not_implemented
+from proxy.s3.protocol.xml import document, element, optional
 from store import object_lock
 from store.history.versions import ATTRIBUTE, ENABLED
 from store.record import ContainerRecord, ListQuery

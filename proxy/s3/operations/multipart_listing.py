@@ -10,12 +10,12 @@ from proxy.access import ownership
 from proxy.access.principal import canonical_id
 from proxy.s3 import upload
 from proxy.s3.call import Call, xml_date, xml_response
-from proxy.s3.errors import invalid_argument
 from proxy.s3.listing import KEYS_MAX, NameEncoder, limit_of, name_encoder_of
-from proxy.s3.multipart import CONCURRENT_MAX, find_upload, part_rows
+from proxy.s3.operations.multipart import CONCURRENT_MAX, find_upload, part_rows
+from proxy.s3.protocol.errors import invalid_argument
+from proxy.s3.protocol.xml import document, echo, element, optional
 from proxy.s3.storage_class import STANDARD, class_of
 from proxy.s3.upload import Part
-from proxy.s3.xml import document, echo, element, optional
 from proxy.snapshot import Snapshot
 from store.concurrent import map_concurrently
 from store.record import UPLOADS, ListQuery, ObjectRow

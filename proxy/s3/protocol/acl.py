@@ -11,8 +11,8 @@ from core.http.server import header_text
 from proxy.access import acl
 from proxy.access.acl import Grant, Grants
 from proxy.access.principal import canonical_id
-from proxy.s3.errors import S3Error, invalid_argument, not_implemented
-from proxy.s3.xml import Node, document, element
+from proxy.s3.protocol.errors import S3Error, invalid_argument, not_implemented
+from proxy.s3.protocol.xml import Node, document, element
 
 CANNED_HEADER = b"x-amz-acl"
 GRANT_HEADERS = {

@@ -16,16 +16,17 @@ from core.errors import NotFound, RingstackError
 from core.http.server import Request, Response
 from proxy.bucket_directory import BucketDirectory, BucketLocation
 from proxy.caller import ANONYMOUS_IDENTITY, Identity
-from proxy.s3 import metadata, website
-from proxy.s3 import object as object_
+from proxy.s3 import metadata
 from proxy.s3.authorization import require_addressed
 from proxy.s3.call import Call, xml_response
-from proxy.s3.cors_handlers import CorsHandler
-from proxy.s3.errors import S3Error, to_s3_error
-from proxy.s3.route import Target, percent_decode
+from proxy.s3.operations import object as object_
+from proxy.s3.operations.cors_handlers import CorsHandler
+from proxy.s3.protocol import website
+from proxy.s3.protocol.errors import S3Error, to_s3_error
+from proxy.s3.protocol.route import Target, percent_decode
+from proxy.s3.protocol.website import Redirect, Website
 from proxy.s3.sigv4 import Verified, unsigned
 from proxy.s3.source import PrimedStream
-from proxy.s3.website import Redirect, Website
 from proxy.traffic import BUCKET_CONTEXT_KEY
 
 log = logging.getLogger("ringstack.s3")

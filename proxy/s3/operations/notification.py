@@ -17,8 +17,8 @@ from proxy.notification import rules
 from proxy.notification.notifier import Notifier
 from proxy.notification.rules import Rule
 from proxy.s3.call import Call, xml_response
-from proxy.s3.errors import S3Error, invalid_argument
-from proxy.s3.xml import Node, document, element
+from proxy.s3.protocol.errors import S3Error, invalid_argument
+from proxy.s3.protocol.xml import Node, document, element
 
 DOCUMENT_BYTES_MAX = 64 * KIB
 RULES_MAX = 100

@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from typing import NamedTuple
 
-from proxy.s3.errors import S3Error, invalid_argument
+from proxy.s3.protocol.errors import S3Error, invalid_argument
 from store.record import ObjectRecord
 
 _REVEALING_HEADERS = (

@@ -1,0 +1,1 @@
+"""The handlers of the S3 operations, and the lifecycle worker."""

@@ -1,0 +1,1 @@
+"""The S3 wire formats: errors, XML documents, headers and body encodings."""
