@@ -10,13 +10,14 @@ from functools import partial
 
 from core.http.server import Response
 from proxy.long_computation import compute
-from proxy.swift import accept, account_acl, listing, metadata, quota
+from proxy.swift import quota
 from proxy.swift.auth import denied
 from proxy.swift.call import Call
 from proxy.swift.container import no_content
-from proxy.swift.errors import HTML, SwiftError
-from proxy.swift.query import list_query
-from proxy.swift.timestamp import http_date, x_timestamp
+from proxy.swift.protocol import accept, account_acl, listing, metadata
+from proxy.swift.protocol.errors import HTML, SwiftError
+from proxy.swift.protocol.query import list_query
+from proxy.swift.protocol.timestamp import http_date, x_timestamp
 from store.record import AccountInfo
 
 

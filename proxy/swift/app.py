@@ -36,9 +36,9 @@ from proxy.swift import (
 from proxy.swift import object as objects
 from proxy.swift.auth import LOGIN_PATHS, SwiftAuth, authorize_request
 from proxy.swift.call import Call, SwiftContext
-from proxy.swift.errors import HTML, TEXT, SwiftError, response_of, status_page
-from proxy.swift.names import parse_path
-from proxy.swift.query import parse_query
+from proxy.swift.protocol.errors import HTML, TEXT, SwiftError, response_of, status_page
+from proxy.swift.protocol.names import parse_path
+from proxy.swift.protocol.query import parse_query
 from proxy.traffic import BUCKET_CONTEXT_KEY
 from store.container import container_pins
 from store.contract import Store

@@ -38,11 +38,12 @@ from proxy.bucket_directory import BucketLocation
 from proxy.caller import ANONYMOUS_IDENTITY, Identity
 from proxy.large_objects import AuthorizeRead
 from proxy.snapshot import Snapshot
-from proxy.swift import account_acl, settings
+from proxy.swift import settings
 from proxy.swift.call import Call, SwiftContext
-from proxy.swift.errors import HTML, SwiftError, status_page
-from proxy.swift.names import quoted, split_pair
-from proxy.swift.query import SLASH, prefix_of
+from proxy.swift.protocol import account_acl
+from proxy.swift.protocol.errors import HTML, SwiftError, status_page
+from proxy.swift.protocol.names import quoted, split_pair
+from proxy.swift.protocol.query import SLASH, prefix_of
 from proxy.swift.versioning import LISTING, format_version_id, version_of
 from store.contract import Check
 from store.record import ObjectName

@@ -17,13 +17,13 @@ from core.http.server import Response
 from proxy.large_objects import SLO
 from proxy.snapshot import Snapshot
 from proxy.swift import extract_archive, slo, version
-from proxy.swift.accept import PLAIN
 from proxy.swift.auth import authorize_container_delete, authorize_target, commit_check, denied
 from proxy.swift.bulk_result import BulkResult
 from proxy.swift.call import Call
-from proxy.swift.errors import SwiftError, status_line, status_of
 from proxy.swift.info import BULK_DELETES_MAX, BULK_FAILURES_MAX
-from proxy.swift.names import BAD_NAME, is_name, quoted
+from proxy.swift.protocol.accept import PLAIN
+from proxy.swift.protocol.errors import SwiftError, status_line, status_of
+from proxy.swift.protocol.names import BAD_NAME, is_name, quoted
 from proxy.swift.report import Report, report_response
 from proxy.swift.versioning import PARAMETER
 from store.record import ObjectName

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from core.errors import RingstackError
-from proxy.swift.errors import status_line, status_of
-from proxy.swift.names import quoted
+from proxy.swift.protocol.errors import status_line, status_of
+from proxy.swift.protocol.names import quoted
 from proxy.swift.report import Report
 
 

@@ -17,9 +17,9 @@ from proxy.authorization import AuthorizationResult
 from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.snapshot import Snapshot
-from proxy.swift.account_acl import Grant
-from proxy.swift.names import Target
-from proxy.swift.query import EMPTY, is_true
+from proxy.swift.protocol.account_acl import Grant
+from proxy.swift.protocol.names import Target
+from proxy.swift.protocol.query import EMPTY, is_true
 from store.contract import Store
 from store.record import ObjectName
 

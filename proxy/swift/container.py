@@ -16,13 +16,14 @@ from proxy.access import container_acl as acl
 from proxy.access.container_acl import READ, WRITE
 from proxy.access.public_access_block import public_access_block_of
 from proxy.long_computation import compute
-from proxy.swift import accept, link_listing, listing, metadata, quota, versioning
+from proxy.swift import link_listing, quota, versioning
 from proxy.swift.call import Call
-from proxy.swift.errors import HTML, SwiftError
-from proxy.swift.names import check_container
 from proxy.swift.path_listing import list_path
-from proxy.swift.query import list_query
-from proxy.swift.timestamp import http_date, x_timestamp
+from proxy.swift.protocol import accept, listing, metadata
+from proxy.swift.protocol.errors import HTML, SwiftError
+from proxy.swift.protocol.names import check_container
+from proxy.swift.protocol.query import list_query
+from proxy.swift.protocol.timestamp import http_date, x_timestamp
 from store.record import ContainerInfo, ListQuery, ObjectPage
 
 # Headers that grant others access to a container (Swift's `swift_owner_headers`).

@@ -16,7 +16,7 @@ from proxy.large_objects import DLO, LINK, LINK_ACCOUNT, SLO, LargeObject, open_
 from proxy.notification.rules import COPY
 from proxy.notification.selection import name_event
 from proxy.snapshot import Snapshot
-from proxy.swift import condition, draft, large_object_get, manifest, metadata, ranges, slo, symlink
+from proxy.swift import draft, large_object_get, manifest, slo, symlink
 from proxy.swift.auth import (
     authorize_target,
     commit_check,
@@ -26,10 +26,11 @@ from proxy.swift.auth import (
     read_authorizer,
 )
 from proxy.swift.call import Call
-from proxy.swift.errors import HTML, SwiftError
-from proxy.swift.names import check_account_header, check_object, quoted, split_pair
+from proxy.swift.protocol import condition, metadata, ranges
+from proxy.swift.protocol.errors import HTML, SwiftError
+from proxy.swift.protocol.names import check_account_header, check_object, quoted, split_pair
+from proxy.swift.protocol.timestamp import http_date
 from proxy.swift.quota import check_quota
-from proxy.swift.timestamp import http_date
 from proxy.swift.version import read_version
 from proxy.swift.versioning import version_headers, version_of
 from store.objects.decision import source_unchanged_check

@@ -12,7 +12,7 @@ from core.errors import NotFound
 from core.http.server import Response
 from proxy.swift.auth import unauthorized
 from proxy.swift.call import Call
-from proxy.swift.errors import HTML
+from proxy.swift.protocol.errors import HTML
 
 ALLOW_ORIGIN = "meta:access-control-allow-origin"
 EXPOSE_HEADERS = "meta:access-control-expose-headers"

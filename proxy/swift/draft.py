@@ -6,10 +6,10 @@ import mimetypes
 from collections.abc import Mapping
 
 from core.http.server import header_text
-from proxy.swift import names
-from proxy.swift.errors import SwiftError
-from proxy.swift.metadata import object_attributes, text_of
-from proxy.swift.query import TRUE
+from proxy.swift.protocol import names
+from proxy.swift.protocol.errors import SwiftError
+from proxy.swift.protocol.metadata import object_attributes, text_of
+from proxy.swift.protocol.query import TRUE
 from store.record import Draft
 
 DEFAULT_TYPE = "application/octet-stream"

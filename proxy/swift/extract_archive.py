@@ -15,13 +15,14 @@ from core import limits
 from core.errors import NotFound, Refused, RingstackError
 from core.http.server import BodyTruncated, Response
 from proxy.snapshot import Snapshot
-from proxy.swift import draft, metadata, tar_reader
+from proxy.swift import draft
 from proxy.swift.auth import authorize_target, commit_check, require_owner
 from proxy.swift.bulk_result import BulkResult
 from proxy.swift.call import Call
-from proxy.swift.errors import SwiftError, status_line
 from proxy.swift.info import ARCHIVE_CONTAINERS_MAX, ARCHIVE_FAILURES_MAX
-from proxy.swift.names import BAD_NAME, check_container, check_object, is_name
+from proxy.swift.protocol import metadata, tar_reader
+from proxy.swift.protocol.errors import SwiftError, status_line
+from proxy.swift.protocol.names import BAD_NAME, check_container, check_object, is_name
 from proxy.swift.quota import check_quota
 from proxy.swift.report import Report, report_response
 from store.record import BodyDigest, Draft, ObjectName

@@ -23,12 +23,13 @@ from proxy.audit import name_account
 from proxy.notification.rules import POST
 from proxy.notification.selection import name_event
 from proxy.snapshot import Snapshot
-from proxy.swift import draft, metadata, tempurl
+from proxy.swift import draft, tempurl
 from proxy.swift.auth import authorize_expiry, check_container_rules, commit_check
 from proxy.swift.call import Call
-from proxy.swift.errors import TEXT, SwiftError, status_line, status_of
-from proxy.swift.form import FormReader, boundary_of
-from proxy.swift.names import BAD_NAME, check_object
+from proxy.swift.protocol import metadata
+from proxy.swift.protocol.errors import TEXT, SwiftError, status_line, status_of
+from proxy.swift.protocol.form import FormReader, boundary_of
+from proxy.swift.protocol.names import BAD_NAME, check_object
 from proxy.swift.quota import check_quota
 from proxy.swift.tempurl_handler import is_account_enabled, keys_by_scope
 from proxy.traffic import BUCKET_CONTEXT_KEY

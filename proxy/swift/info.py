@@ -10,7 +10,8 @@ from typing import Any
 
 from core import limits
 from proxy.large_objects import DYNAMIC_SEGMENTS_MAX, LINKS_MAX
-from proxy.swift import metadata, tempurl
+from proxy.swift import tempurl
+from proxy.swift.protocol import metadata
 from ring.policy import Policy
 
 # The Swift release whose API is implemented. Clients use it to detect features.

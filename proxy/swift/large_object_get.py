@@ -16,12 +16,13 @@ import msgspec
 
 from core.http.server import Response
 from proxy.large_objects import DLO, SLO, LargeObject, Segment, listed_etag, open_large
-from proxy.swift import condition, manifest, ranges
+from proxy.swift import manifest
 from proxy.swift.auth import read_authorizer
 from proxy.swift.call import Call
-from proxy.swift.errors import SwiftError
-from proxy.swift.names import quoted
 from proxy.swift.object_response import Source, deliver
+from proxy.swift.protocol import condition, ranges
+from proxy.swift.protocol.errors import SwiftError
+from proxy.swift.protocol.names import quoted
 from store.record import ObjectRecord, StoredObject
 
 MANIFEST_TYPE = "application/json; charset=utf-8"

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from core.errors import NotFound
 from proxy.large_objects import LINK, LINK_ACCOUNT, LINK_ETAG
 from proxy.swift.call import Call
-from proxy.swift.listing import Entry, LinkEntry
+from proxy.swift.protocol.listing import Entry, LinkEntry
 from proxy.swift.symlink import LINK_BYTES, LINK_SLO, location_of
 from store.record import ObjectName
 

@@ -16,10 +16,10 @@ import msgspec
 from core.api.body import has_too_many_values
 from core.decoding import DECODE_ERRORS
 from proxy.large_objects import Segment
-from proxy.swift import ranges
-from proxy.swift.condition import plain_etag
-from proxy.swift.errors import SwiftError
 from proxy.swift.info import MANIFEST_SEGMENTS_MAX
+from proxy.swift.protocol import ranges
+from proxy.swift.protocol.condition import plain_etag
+from proxy.swift.protocol.errors import SwiftError
 
 PATH_KEYS = frozenset({"path", "etag", "size_bytes", "range"})
 ITEMS_MAX = 2 * MANIFEST_SEGMENTS_MAX + 1  # Allows inline data around every object.

@@ -14,25 +14,15 @@ from core import limits
 from core.errors import NotFound
 from core.http.server import Response
 from proxy.large_objects import LINK, listed_etag
-from proxy.swift import (
-    bulk,
-    condition,
-    copy,
-    draft,
-    large_object_get,
-    metadata,
-    slo,
-    symlink,
-    version,
-    versioning,
-)
+from proxy.swift import bulk, copy, draft, large_object_get, slo, symlink, version, versioning
 from proxy.swift.auth import commit_check
 from proxy.swift.call import Call
-from proxy.swift.errors import HTML, SwiftError
-from proxy.swift.names import check_object
 from proxy.swift.object_response import SINGLE_WRITE_BYTES_MAX, Source, deliver
+from proxy.swift.protocol import condition, metadata
+from proxy.swift.protocol.errors import HTML, SwiftError
+from proxy.swift.protocol.names import check_object
+from proxy.swift.protocol.timestamp import http_date, x_timestamp
 from proxy.swift.quota import check_quota
-from proxy.swift.timestamp import http_date, x_timestamp
 from store.contract import Check
 from store.history.versions import ATTRIBUTE as VERSIONING
 from store.object_lock import BUCKET as LOCKING

@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple
 
 from core.http.server import Headers, Response
-from proxy.swift import condition, ranges
 from proxy.swift.call import Call
-from proxy.swift.errors import HTML, SwiftError
+from proxy.swift.protocol import condition, ranges
+from proxy.swift.protocol.errors import HTML, SwiftError
 
 # In-memory bodies up to this size are sent with the head in one write.
 SINGLE_WRITE_BYTES_MAX = 64 * 1024

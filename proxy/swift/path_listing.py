@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from core.errors import NotFound
 from proxy.swift.call import Call
-from proxy.swift.query import SLASH, prefix_of
+from proxy.swift.protocol.query import SLASH, prefix_of
 from store.record import ListQuery, ObjectName, ObjectRow, Summary
 
 

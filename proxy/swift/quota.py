@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from proxy.quota import BYTES, COUNT, POLICY, QuotaExceeded
 from proxy.swift.call import Call, SwiftContext
-from proxy.swift.errors import SwiftError
+from proxy.swift.protocol.errors import SwiftError
 
 
 async def check_quota(call: Call, account: str, container: str, size: int | None) -> int | None:

@@ -16,8 +16,8 @@ import msgspec
 from core.errors import RingstackError
 from core.http.server import Response
 from core.observability.request_scope import RequestScope, current_context, current_source
-from proxy.swift.accept import JSON, PLAIN, report_type
-from proxy.swift.errors import SwiftError, explanation, status_line, status_of
+from proxy.swift.protocol.accept import JSON, PLAIN, report_type
+from proxy.swift.protocol.errors import SwiftError, explanation, status_line, status_of
 
 HEARTBEAT_S = 10.0
 XML_HEAD = b'<?xml version="1.0" encoding="UTF-8"?>\n'

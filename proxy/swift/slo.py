@@ -26,23 +26,24 @@ from proxy.large_objects import (
     read_permitted,
 )
 from proxy.long_computation import compute
-from proxy.swift import condition, draft, manifest, metadata, ranges
-from proxy.swift.accept import report_type
+from proxy.swift import draft, manifest
 from proxy.swift.auth import commit_check, read_authorizer
 from proxy.swift.call import Call
-from proxy.swift.errors import (
+from proxy.swift.info import MANIFEST_BYTES_MAX
+from proxy.swift.protocol import condition, metadata, ranges
+from proxy.swift.protocol.accept import report_type
+from proxy.swift.protocol.errors import (
     HTML,
     SwiftError,
     explanation,
     status_line,
     status_of,
 )
-from proxy.swift.info import MANIFEST_BYTES_MAX
-from proxy.swift.names import check_object, quoted
-from proxy.swift.query import is_true
+from proxy.swift.protocol.names import check_object, quoted
+from proxy.swift.protocol.query import is_true
+from proxy.swift.protocol.timestamp import http_date, iso
 from proxy.swift.quota import check_quota
 from proxy.swift.report import Report, render, report_response
-from proxy.swift.timestamp import http_date, iso
 from proxy.swift.versioning import version_headers
 from store.record import BodyDigest, Draft, ObjectName, StoredObject
 

@@ -23,9 +23,9 @@ from proxy.swift import object as objects
 from proxy.swift import web_listing
 from proxy.swift.auth import authorize_target
 from proxy.swift.call import Call
-from proxy.swift.errors import HTML, SwiftError, response_of, status_of
-from proxy.swift.names import Target
-from proxy.swift.query import EMPTY
+from proxy.swift.protocol.errors import HTML, SwiftError, response_of, status_of
+from proxy.swift.protocol.names import Target
+from proxy.swift.protocol.query import EMPTY
 from proxy.swift.web_listing import WebSettings
 from store.record import ListQuery, ObjectName
 

@@ -24,13 +24,14 @@ from proxy.large_objects import (
     listed_etag,
     read_permitted,
 )
-from proxy.swift import condition, draft
+from proxy.swift import draft
 from proxy.swift.auth import commit_check, read_authorizer
 from proxy.swift.call import Call
-from proxy.swift.errors import HTML, SwiftError
-from proxy.swift.names import check_account_header, check_object, decode, quoted
+from proxy.swift.protocol import condition
+from proxy.swift.protocol.errors import HTML, SwiftError
+from proxy.swift.protocol.names import check_account_header, check_object, decode, quoted
+from proxy.swift.protocol.timestamp import http_date
 from proxy.swift.quota import check_quota
-from proxy.swift.timestamp import http_date
 from proxy.swift.versioning import version_headers
 from store.record import BodyDigest, Draft, ObjectName, StoredObject
 

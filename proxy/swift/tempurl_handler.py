@@ -16,9 +16,9 @@ from proxy.audit import name_account
 from proxy.swift import static_web, tempurl
 from proxy.swift.auth import READS, check_container_rules, unauthorized
 from proxy.swift.call import Call, SignedPrefix
-from proxy.swift.errors import SwiftError, response_of
-from proxy.swift.names import Target
-from proxy.swift.timestamp import http_date
+from proxy.swift.protocol.errors import SwiftError, response_of
+from proxy.swift.protocol.names import Target
+from proxy.swift.protocol.timestamp import http_date
 from proxy.swift.versioning import PARAMETER
 
 Handler = Callable[[Call], Awaitable[Response]]

@@ -15,12 +15,13 @@ from proxy.archive_names import DELETED_TYPE, draft_of
 from proxy.notification.rules import COPY
 from proxy.notification.selection import name_event
 from proxy.snapshot import Snapshot
-from proxy.swift import condition, versioning
+from proxy.swift import versioning
 from proxy.swift.auth import authorize_target, commit_check, may_copy_tags
 from proxy.swift.call import Call
-from proxy.swift.errors import HTML, SwiftError
+from proxy.swift.protocol import condition
+from proxy.swift.protocol.errors import HTML, SwiftError
+from proxy.swift.protocol.timestamp import http_date
 from proxy.swift.quota import check_quota
-from proxy.swift.timestamp import http_date
 from proxy.swift.versioning import format_version_id, version_of
 from store.contract import Check
 from store.history.versions import ATTRIBUTE, NULL

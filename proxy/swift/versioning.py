@@ -13,10 +13,10 @@ from urllib.parse import quote
 import msgspec
 
 from proxy.archive_names import ARCHIVE, DELETED_TYPE, HISTORY, STACK, Archive, archive_of
-from proxy.swift.errors import SwiftError
-from proxy.swift.listing import object_entries
-from proxy.swift.names import check_container, decode
-from proxy.swift.query import is_true
+from proxy.swift.protocol.errors import SwiftError
+from proxy.swift.protocol.listing import object_entries
+from proxy.swift.protocol.names import check_container, decode
+from proxy.swift.protocol.query import is_true
 from store import object_lock
 from store.history.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED
 from store.record import ObjectRecord, ObjectRow, Summary, VersionRow, VersionSummary

@@ -11,8 +11,8 @@ from html import escape
 from typing import NamedTuple
 from urllib.parse import quote
 
-from proxy.swift.query import is_true
-from proxy.swift.timestamp import iso_second
+from proxy.swift.protocol.query import is_true
+from proxy.swift.protocol.timestamp import iso_second
 from store.record import ObjectRow, Summary
 
 DIRECTORY = "application/directory"

@@ -18,21 +18,12 @@ from core.errors import Refused
 from core.http.multipart_form import parameters
 from proxy.access import container_acl as acl
 from proxy.large_objects import Segment, decode_manifest, encode_manifest
-from proxy.swift import (
-    accept,
-    draft,
-    form,
-    listing,
-    manifest,
-    metadata,
-    ranges,
-    tar_reader,
-    tempurl,
-)
-from proxy.swift.errors import SwiftError
-from proxy.swift.names import parse_path, quoted, split_pair
-from proxy.swift.query import list_query, parse_query
-from proxy.swift.timestamp import http_date, iso, parse_http_date, x_timestamp
+from proxy.swift import draft, manifest, tempurl
+from proxy.swift.protocol import accept, form, listing, metadata, ranges, tar_reader
+from proxy.swift.protocol.errors import SwiftError
+from proxy.swift.protocol.names import parse_path, quoted, split_pair
+from proxy.swift.protocol.query import list_query, parse_query
+from proxy.swift.protocol.timestamp import http_date, iso, parse_http_date, x_timestamp
 from store.record import ContainerInfo, ContainerRecord, ContainerRow, ObjectRow, Summary
 
 ASCII = st.text(st.characters(max_codepoint=127), max_size=60)

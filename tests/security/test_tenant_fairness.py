@@ -26,7 +26,7 @@ from imaged.formats.vmdk import descriptor_problems
 from imaged.worker import CONCURRENT_JOBS
 from proxy.s3.protocol.errors import S3Error
 from proxy.s3.protocol.form import FormParser, boundary_of
-from proxy.swift.tar_reader import TarReader, decompress
+from proxy.swift.protocol.tar_reader import TarReader, decompress
 from tests.support.cost_limit import CostLimit
 from tests.support.databases import open_database
 from tests.support.image_harness import ImageHarness

@@ -11,7 +11,7 @@ import time
 import pytest
 
 from proxy.swift import quota
-from proxy.swift.errors import SwiftError
+from proxy.swift.protocol.errors import SwiftError
 from store.record import Draft, ObjectName, PartMark
 from tests.support.stalled_client import stall
 

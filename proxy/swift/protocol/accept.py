@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from proxy.swift.errors import SwiftError
+from proxy.swift.protocol.errors import SwiftError
 
 PLAIN = "text/plain"
 JSON = "application/json"

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from core.decoding import DECODE_ERRORS
-from proxy.swift.errors import SwiftError
+from proxy.swift.protocol.errors import SwiftError
 
 ATTRIBUTE = "swift:access"
 HEADER = b"x-account-access-control"

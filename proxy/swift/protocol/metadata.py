@@ -11,7 +11,7 @@ import functools
 from collections.abc import Iterable, Mapping
 
 from core.http.server import is_header_name
-from proxy.swift.errors import SwiftError
+from proxy.swift.protocol.errors import SwiftError
 
 META_NAME_BYTES_MAX = 128
 META_VALUE_BYTES_MAX = 256

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from proxy.swift.errors import SwiftError
-from proxy.swift.timestamp import ceil_s, parse_http_date
+from proxy.swift.protocol.errors import SwiftError
+from proxy.swift.protocol.timestamp import ceil_s, parse_http_date
 from store.contract import Check
 from store.record import ObjectRecord
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from urllib.parse import unquote_to_bytes
 
 from core import limits
-from proxy.swift.errors import SwiftError
+from proxy.swift.protocol.errors import SwiftError
 from store.record import ListQuery
 
 TRUE = frozenset({"true", "1", "yes", "on", "t", "y"})

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from core import limits
-from proxy.swift.errors import SwiftError
+from proxy.swift.protocol.errors import SwiftError
 
 BAD_NAME = "Invalid UTF8 or contains NULL"
 VERSIONS = ("v1", "v1.0")

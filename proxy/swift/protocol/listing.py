@@ -15,8 +15,8 @@ from xml.sax.saxutils import escape, quoteattr
 import msgspec
 
 from proxy.large_objects import LINK_SUFFIX
-from proxy.swift.accept import JSON, PLAIN
-from proxy.swift.timestamp import iso, iso_second
+from proxy.swift.protocol.accept import JSON, PLAIN
+from proxy.swift.protocol.timestamp import iso, iso_second
 from store.record import ContainerRow, ObjectRow, Summary
 
 MD5_CHARS = 32

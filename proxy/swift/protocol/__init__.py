@@ -1,0 +1,1 @@
+"""The Swift wire formats: paths, queries, headers, listings and errors."""
