@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 from bench.figure import number_text
 from bench.processes import cpu_seconds, memory_bytes
-from bench.report import show_table
+from bench.results.report import show_table
 from core.errors import Refused, Unavailable
 
 TOOLS = {"fio": "fio", "qemu-nbd": "qemu-utils", "nbdkit": "nbdkit"}

@@ -21,7 +21,7 @@ import xxhash
 
 from bench import load
 from bench.figure import MIB, Ceilings
-from bench.peer import free_ports
+from bench.peers.base import free_ports
 from ringstack.object_client.clients import S3Client
 from ringstack.object_client.connection import Failed, Response
 

@@ -20,7 +20,7 @@ from ringstack.cli.options import data_option, json_option, optional_data_option
 
 if TYPE_CHECKING:
     from bench.object import Announce, Plan
-    from bench.report import Report
+    from bench.results.report import Report
     from bench.target import Target
 
     Peer = Callable[[Path], AbstractContextManager[list[Target]]]
@@ -135,9 +135,9 @@ def object_(
     as_json: bool,
 ) -> None:
     """Benchmark objects, listings and streaming through the S3 and Swift APIs."""
-    from bench import html_report
     from bench.object import Plan
-    from bench.report import show
+    from bench.results import html_report
+    from bench.results.report import show
 
     if data is not None and own:
         raise click.UsageError("--data and --own are mutually exclusive")
@@ -189,9 +189,10 @@ def measure(
     """Start the cloud and peers as needed, run all benchmark cases and stop them."""
     import uvloop
 
-    from bench import ceilings, report, target
+    from bench import ceilings, target
     from bench.object import ObjectBench
-    from bench.peer_s3 import PEERS
+    from bench.peers.s3 import PEERS
+    from bench.results import report
 
     peer_types = {name: PEERS[name] for name in peer_names}
     for peer_type in peer_types.values():
@@ -253,7 +254,7 @@ def swift_peer(python: Path) -> Peer:
 
     @contextmanager
     def started(root: Path) -> Iterator[list[Target]]:
-        from bench.peer_swift import SwiftPeer
+        from bench.peers.swift import SwiftPeer
         from bench.target import target_of_peer
 
         with SwiftPeer(python, root / "swift") as peer:
@@ -288,8 +289,8 @@ def open_cloud(data: Path | None, root: Path) -> Iterator[Installation]:
 
 def peer_interpreter(python: Path | None, *, install: bool) -> Path:
     """Return the Python interpreter that has Swift: the given one or the cached one."""
-    from bench.peer_swift import DISTRIBUTION
-    from bench.peer_swift import install as install_peer
+    from bench.peers.swift import DISTRIBUTION
+    from bench.peers.swift import install as install_peer
 
     if python is not None:
         return python.absolute()
@@ -351,8 +352,9 @@ def block(
 ) -> None:
     """Benchmark a volume with three replicas against local files and other NBD servers."""
     from bench import block as blocks
-    from bench import ceilings, report
-    from bench import peer_rbd as ceph
+    from bench import ceilings
+    from bench.peers import rbd as ceph
+    from bench.results import report
     from ringstack.cli.services import volume
     from ringstack.machine import volume_attachment
 
@@ -434,7 +436,7 @@ def identity(
 ) -> None:
     """Benchmark logins and token validation, over HTTP and in process."""
     from bench import identity as load
-    from bench.peer_keystone import PROJECT, USER, KeystonePeer, install
+    from bench.peers.keystone import PROJECT, USER, KeystonePeer, install
     from core.real import RealEnv
     from ringstack.cli.cloud.env import local_variables
 
@@ -494,7 +496,7 @@ def mixed(
     import uvloop
 
     from bench import mixed as load
-    from bench.report import show_mixed
+    from bench.results.report import show_mixed
     from bench.target import S3, targets_of
 
     if data is not None and own:

@@ -18,11 +18,11 @@ from typing import Any, NamedTuple
 import uvloop
 
 from bench.figure import RINGSTACK
-from bench.peer_queue import PEERS, ElasticMqPeer
+from bench.peers.queues import PEERS, ElasticMqPeer
 from bench.processes import cpu_seconds, memory_bytes
 from bench.quantile import percentiles_ms
 from bench.queue_clients import QueueClient, SqsClient
-from bench.report import show_table
+from bench.results.report import show_table
 from core.installation import Installation
 from ringstack.cli.cloud.env import local_variables
 from ringstack.object_client.connection import Failed

@@ -20,8 +20,8 @@ from pathlib import Path
 import msgspec
 
 from bench.figure import RINGSTACK, StoreSetup
-from bench.peer_s3 import REGION, S3Peer
-from bench.peer_swift import SwiftPeer
+from bench.peers.s3 import REGION, S3Peer
+from bench.peers.swift import SwiftPeer
 from bench.processes import cpu_seconds, memory_bytes
 from core.installation import Installation
 from core.runtime.daemon_state import DaemonState

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from lxml import etree
 
-from bench import html_report
 from bench.figure import GET, KIB, Case, Ceilings, Figure, StoreSetup
-from bench.report import Report, run_settings
+from bench.results import html_report
+from bench.results.report import Report, run_settings
 
 CASE = Case(GET, 4 * KIB, 16)
 

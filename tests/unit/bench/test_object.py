@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from bench.command import CHOICES, PEER_NAMES, bench
 from bench.object import OPERATIONS, SIZES, rotated
-from bench.peer_s3 import PEERS
+from bench.peers.s3 import PEERS
 from bench.target import target_of_endpoint
 from ringstack.cli.main import main
 from ringstack.object_client.connection import Failed

@@ -3,9 +3,9 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from bench import peer_memcache
-from bench.peer_memcache import Memcache
-from bench.peer_swift import FILTERS, PROXY_PIPELINE, WORKERS, SwiftPeer, common_configuration
+from bench.peers import memcache
+from bench.peers.memcache import Memcache
+from bench.peers.swift import FILTERS, PROXY_PIPELINE, WORKERS, SwiftPeer, common_configuration
 
 
 class RecordingTransport(asyncio.Transport):
@@ -21,7 +21,7 @@ class RecordingTransport(asyncio.Transport):
 
 def exchange(*pieces: bytes) -> bytes:
     transport, server = RecordingTransport(), Memcache()
-    peer_memcache.VALUES.clear()
+    memcache.VALUES.clear()
     server.connection_made(transport)
     for piece in pieces:
         server.data_received(piece)

@@ -5,8 +5,16 @@ import json
 import pytest
 
 from bench.figure import Case, Ceilings, Figure, number_text, size_text
-from bench.report import Report, show
-from bench.verdict import LISTING, MIN_RATE_RATIOS, SMALL_PUT, STREAM_IN, by_case, shares, verdicts
+from bench.results.report import Report, show
+from bench.results.verdict import (
+    LISTING,
+    MIN_RATE_RATIOS,
+    SMALL_PUT,
+    STREAM_IN,
+    by_case,
+    shares,
+    verdicts,
+)
 
 CEILINGS = Ceilings(30_000, 900, 8000, 600, 1800, 50_000, 30_000)
 OURS, PEER = "ringstack s3", "OpenStack Swift"

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import ClassVar, NamedTuple
 
 from bench.figure import StoreSetup
-from bench.peer import Peer, free_ports, signal_group
+from bench.peers.base import Peer, free_ports, signal_group
 from core.errors import failure_reason
 from ringstack.object_client.connection import Failed
 

@@ -15,10 +15,10 @@ from typing import Any, NamedTuple
 from rich.console import Console
 from rich.table import Table
 
-from bench.comparison import CaseComparison, compare
 from bench.figure import MIB, RINGSTACK, Ceilings, Figure, StoreSetup, number_text
 from bench.mixed import MixedReport
-from bench.verdict import CeilingShare, PeerComparison, by_case, shares, verdicts
+from bench.results.comparison import CaseComparison, compare
+from bench.results.verdict import CeilingShare, PeerComparison, by_case, shares, verdicts
 
 Rows = list[list[str]]
 

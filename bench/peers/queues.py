@@ -10,8 +10,8 @@ from abc import abstractmethod
 from pathlib import Path
 from typing import ClassVar
 
-from bench.peer import Peer, free_ports, signal_group
-from bench.peer_s3 import LOOPBACK, REGION, START_TIMEOUT_S, is_listening
+from bench.peers.base import Peer, free_ports, signal_group
+from bench.peers.s3 import LOOPBACK, REGION, START_TIMEOUT_S, is_listening
 from bench.queue_clients import JetStreamClient, QueueClient, SqsClient
 from ringstack.object_client.connection import Failed
 

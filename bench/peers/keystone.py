@@ -18,8 +18,8 @@ import sys
 import time
 from pathlib import Path
 
-from bench.peer import Peer, free_ports, signal_group
-from bench.peer_swift import current_user
+from bench.peers.base import Peer, free_ports, signal_group
+from bench.peers.swift import current_user
 from core.errors import failure_reason
 from ringstack.object_client.connection import Failed
 

@@ -20,7 +20,7 @@ import sys
 import time
 from pathlib import Path
 
-from bench.peer import Peer, free_ports, signal_group
+from bench.peers.base import Peer, free_ports, signal_group
 from core.errors import failure_reason
 from ringstack.object_client.connection import Failed
 
@@ -180,7 +180,7 @@ class SwiftPeer(Peer):
 
     def _start_memcache(self) -> None:
         port = str(self._ports["memcache"])
-        command = [sys.executable, "-m", "bench.peer_memcache", port]
+        command = [sys.executable, "-m", "bench.peers.memcache", port]
         if self.memcache_kind == "memcached":
             user = ["-u", "root"] if os.geteuid() == 0 else []
             command = ["memcached", "-l", "127.0.0.1", "-p", port, "-m", "64", "-t", "1", *user]
@@ -200,7 +200,7 @@ class SwiftPeer(Peer):
                 stdin=subprocess.DEVNULL,
                 stdout=log_file,
                 stderr=log_file,
-                cwd=Path(__file__).parent.parent if name == "memcache" else self.directory,
+                cwd=Path(__file__).parents[2] if name == "memcache" else self.directory,
                 start_new_session=True,
             )
 

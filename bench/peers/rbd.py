@@ -14,7 +14,7 @@ import time
 import uuid
 from pathlib import Path
 
-from bench.peer import Peer, free_ports
+from bench.peers.base import Peer, free_ports
 from core.errors import Refused, Unavailable, failure_reason
 
 TOOLS = {"ceph-mon": "ceph-mon", "ceph-osd": "ceph-osd", "rbd": "ceph-common"}

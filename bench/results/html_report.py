@@ -9,9 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from html import escape
 
-from bench import chart
-from bench.chart import Bar, Panel
-from bench.comparison import CaseComparison
 from bench.figure import (
     DELETE,
     GET,
@@ -28,8 +25,11 @@ from bench.figure import (
     Case,
     number_text,
 )
-from bench.report import MEMORY_FILE_SYSTEMS, Report, Rows, comparison_table
-from bench.verdict import describe_concurrency
+from bench.results import chart
+from bench.results.chart import Bar, Panel
+from bench.results.comparison import CaseComparison
+from bench.results.report import MEMORY_FILE_SYSTEMS, Report, Rows, comparison_table
+from bench.results.verdict import describe_concurrency
 
 SUMMARY_CASES = (
     Case(GET, 4 * KIB, 1),

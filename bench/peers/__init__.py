@@ -1,0 +1,1 @@
+"""Launchers of the other products with which the benchmarks compare Ringstack."""

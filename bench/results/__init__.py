@@ -1,0 +1,1 @@
+"""The comparison of benchmark results, and their tables and charts."""
