@@ -12,9 +12,9 @@ from itertools import pairwise
 
 import numpy as np
 
-from volume.block_address import DATA_BLOCKS_MAX, HOLE
 from volume.contract import BLOCK_BYTES
-from volume.entry import DATA, RUNS_MAX, Entry, EntryRun
+from volume.format.block_address import DATA_BLOCKS_MAX, HOLE
+from volume.format.entry import DATA, RUNS_MAX, Entry, EntryRun
 
 ZERO_RUNS_MAX = RUNS_MAX - DATA_BLOCKS_MAX
 COUNT_MAX = (1 << 32) - 1

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from volume.checkpoint import LeafAddress, Root, encode_delta, encode_root, pack_leaf_addresses
 from volume.context import VolumeContext
-from volume.entry import Entry, encode_footer
-from volume.log_state import LogState
+from volume.format.checkpoint import (
+    LeafAddress,
+    Root,
+    encode_delta,
+    encode_root,
+    pack_leaf_addresses,
+)
+from volume.format.entry import Entry, encode_footer
+from volume.format.log_state import LogState
+from volume.format.state import Checkpoint, CheckpointPart
 from volume.recovery import RecoveredLog
-from volume.state import Checkpoint, CheckpointPart
 
 MAP_PREFIX = "map/"
 MARK = "map"

@@ -6,12 +6,12 @@ from collections.abc import AsyncIterator
 
 import numpy as np
 
-from volume.block_address import Addresses, Run, holds_data, runs_of
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES, Extent
-from volume.entry import Entry
-from volume.extent_map import ExtentMap
-from volume.log_state import spans
+from volume.format.block_address import Addresses, Run, holds_data, runs_of
+from volume.format.entry import Entry
+from volume.format.extent_map import ExtentMap
+from volume.format.log_state import spans
 from volume.mover import origins
 from volume.recovery import RecoveredLog
 

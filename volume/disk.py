@@ -6,19 +6,19 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from core.errors import Conflict, Corrupt, NotFound, Refused
-from volume.block_address import NEVER
-from volume.branch import BranchRow
-from volume.cipher import BlockCipher
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES, Extent, Fenced, Journal, WriteAcceptance, WriteCallback
-from volume.entry import Entry
+from volume.format.block_address import NEVER
+from volume.format.branch import BranchRow
+from volume.format.cipher import BlockCipher
+from volume.format.entry import Entry
+from volume.format.naming import check_range, check_size
+from volume.format.state import VolumeState, with_size
 from volume.log import Log
 from volume.maintenance import Maintenance
-from volume.naming import check_range, check_size
 from volume.read_view import ReadView
 from volume.reader import Reader
 from volume.recovery import RecoveredLog
-from volume.state import VolumeState, with_size
 from volume.writer import Writer
 
 OWNERSHIP_CACHE_S = 0.25  # How long reads may rely on the last ownership check.

@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from core.errors import Conflict, UnknownOutcome
 from volume.context import VolumeContext
+from volume.format.state import SNAPSHOT, Pin, VolumeState, next_state, with_pin, without_pin
 from volume.log_tail import LogEnd, find_end
-from volume.state import SNAPSHOT, Pin, VolumeState, next_state, with_pin, without_pin
 
 TRIES = 40
 

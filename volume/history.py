@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Container, Sequence
 
 from volume.contract import BLOCK_BYTES
-from volume.space_accounting import Ledger
-from volume.state import Checkpoint
+from volume.format.space_accounting import Ledger
+from volume.format.state import Checkpoint
 
 
 def within_limit(

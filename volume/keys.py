@@ -25,7 +25,7 @@ from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, Refused
 from store.log_objects import Objects
-from volume.cipher import KEY_BYTES
+from volume.format.cipher import KEY_BYTES
 
 _DOMAIN = b"ringstack volume 1/"
 _ID = re.compile(r"[0-9a-f]{32}\Z")

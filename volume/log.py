@@ -28,9 +28,9 @@ from core.errors import (
 )
 from core.limits import INLINE_BYTES_MAX
 from store.log_objects import DATA_MARK, Objects
-from volume.branch import BranchRow, entry_name
 from volume.contract import Fenced, WriteCallback
-from volume.entry import END, Entry
+from volume.format.branch import BranchRow, entry_name
+from volume.format.entry import END, Entry
 from volume.recovery import Recovery
 
 log = logging.getLogger("ringstack.volume")

@@ -11,11 +11,11 @@ import asyncio
 from typing import NamedTuple
 
 from core.errors import Corrupt, NotFound
-from volume.branch import BranchRow, BranchTable, entry_name
 from volume.context import VolumeContext
-from volume.entry import END
+from volume.format.branch import BranchRow, BranchTable, entry_name
+from volume.format.entry import END
+from volume.format.state import VolumeState
 from volume.recovery import NO_CONTAINER
-from volume.state import VolumeState
 
 
 class LogEnd(NamedTuple):

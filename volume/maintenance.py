@@ -19,19 +19,13 @@ from msgspec.structs import replace
 from core.errors import NotFound, RingstackError
 from core.jump_safe_clock import JumpSafeClock
 from store.log_objects import DISCARDED_MAX
-from volume.block_address import HOLE
-from volume.branch import BranchRow, branch_prefix, entry_name
 from volume.checkpointer import MAP_PREFIX, Checkpointer
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES, Fenced
-from volume.entry import MOVE, Entry
-from volume.history import thinned, within_limit
-from volume.log import Log
-from volume.mover import Mover
-from volume.reader import Reader
-from volume.recovery import RecoveredLog
-from volume.removal import clones_of
-from volume.state import (
+from volume.format.block_address import HOLE
+from volume.format.branch import BranchRow, branch_prefix, entry_name
+from volume.format.entry import MOVE, Entry
+from volume.format.state import (
     Checkpoint,
     CheckpointPart,
     VolumeState,
@@ -40,6 +34,12 @@ from volume.state import (
     retained_positions,
     without_expired,
 )
+from volume.history import thinned, within_limit
+from volume.log import Log
+from volume.mover import Mover
+from volume.reader import Reader
+from volume.recovery import RecoveredLog
+from volume.removal import clones_of
 
 log = logging.getLogger("ringstack.volume")
 NAMES_PER_BATCH = 1000

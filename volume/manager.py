@@ -19,19 +19,14 @@ from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, Refused
 from store.contract import Store
 from store.log_objects import StoreObjects
 from volume import removal
-from volume.branch import BranchRow, BranchTable
-from volume.cipher import BlockCipher
 from volume.context import VolumeContext, create_context
 from volume.contract import Extent, Overtaken, SnapshotInfo, VolumeInfo
 from volume.diff import differences
 from volume.disk import TAKEOVER_WAIT_S, LogDisk, ViewDisk, create_read_view
-from volume.group_snapshot import Member, snapshot_group_pins
-from volume.keys import KeyStore, StoreKeys
-from volume.log_tail import LogEnd, find_end
-from volume.naming import ID, check_id, check_size
-from volume.recovery import RecoveredLog
-from volume.revert_flatten import flatten, revert
-from volume.state import (
+from volume.format.branch import BranchRow, BranchTable
+from volume.format.cipher import BlockCipher
+from volume.format.naming import ID, check_id, check_size
+from volume.format.state import (
     CLONE,
     SNAPSHOT,
     VIEW,
@@ -45,6 +40,11 @@ from volume.state import (
     with_size,
     without_pin,
 )
+from volume.group_snapshot import Member, snapshot_group_pins
+from volume.keys import KeyStore, StoreKeys
+from volume.log_tail import LogEnd, find_end
+from volume.recovery import RecoveredLog
+from volume.revert_flatten import flatten, revert
 from volume.state_store import VersionedState
 from volume.takeover import ClosedBranch, close_branch, new_branch
 from volume.tuning import DEFAULT_TUNING, Tuning

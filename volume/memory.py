@@ -23,7 +23,7 @@ from volume.contract import (
     WriteAcceptance,
     WriteCallback,
 )
-from volume.naming import check_id, check_range, check_size
+from volume.format.naming import check_id, check_range, check_size
 
 ZEROS = bytes(BLOCK_BYTES)
 

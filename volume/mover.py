@@ -10,12 +10,12 @@ from typing import NamedTuple
 
 from core.env import Env
 from core.errors import NotFound
-from volume.block_address import Run
-from volume.branch import BranchTable
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES
-from volume.entry import MOVE, Entry, EntryRun, encode_footer
-from volume.log_state import LogState, still_mapped
+from volume.format.block_address import Run
+from volume.format.branch import BranchTable
+from volume.format.entry import MOVE, Entry, EntryRun, encode_footer
+from volume.format.log_state import LogState, still_mapped
 from volume.reader import Reader
 from volume.recovery import LocatedEntry
 

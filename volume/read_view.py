@@ -14,7 +14,8 @@ import numpy as np
 
 from core.env import Buffer
 from core.errors import Corrupt, NotFound, RingstackError
-from volume.block_address import (
+from volume.contract import BLOCK_BYTES
+from volume.format.block_address import (
     HOLE,
     OFFSET_BITS,
     Addresses,
@@ -25,10 +26,9 @@ from volume.block_address import (
     run_count,
     runs_of,
 )
-from volume.branch import BranchTable
-from volume.cipher import BlockCipher
-from volume.contract import BLOCK_BYTES
-from volume.log_state import LogState
+from volume.format.branch import BranchTable
+from volume.format.cipher import BlockCipher
+from volume.format.log_state import LogState
 from volume.reader import CHUNK_BYTES, DIRECT_BYTES, EntryRange, Reader
 
 STREAMS_MAX = 8

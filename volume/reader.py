@@ -17,9 +17,9 @@ from core.env import Buffer
 from core.errors import NotFound
 from store.contract import LocalReader
 from store.log_objects import DATA_MARK, Objects, VolumeObject
-from volume.branch import BranchRow, BranchTable, entry_name
 from volume.contract import BLOCK_BYTES
-from volume.entry import Entry
+from volume.format.branch import BranchRow, BranchTable, entry_name
+from volume.format.entry import Entry
 
 CHUNK_BYTES = 64 * 1024
 # Reads of at least this size bypass the cache, unless it already has part of them.

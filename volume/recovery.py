@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from core.errors import Corrupt, NotFound
 from store.log_objects import Objects, VolumeObject
-from volume.branch import BranchRow, BranchTable, entry_name
-from volume.checkpoint import (
+from volume.format.branch import BranchRow, BranchTable, entry_name
+from volume.format.checkpoint import (
     TRAILER_BYTES,
     LeafAddress,
     Root,
@@ -22,12 +22,12 @@ from volume.checkpoint import (
     decode_root,
     root_bytes,
 )
-from volume.entry import END, Entry, decode_footer, footer_bytes
-from volume.extent_map import ExtentMap
-from volume.leaf import Leaf
-from volume.log_state import LogState
-from volume.space_accounting import Ledger
-from volume.state import Checkpoint, CheckpointPart, VolumeState
+from volume.format.entry import END, Entry, decode_footer, footer_bytes
+from volume.format.extent_map import ExtentMap
+from volume.format.leaf import Leaf
+from volume.format.log_state import LogState
+from volume.format.space_accounting import Ledger
+from volume.format.state import Checkpoint, CheckpointPart, VolumeState
 from volume.tuning import Tuning
 
 TAIL_BYTES = 64 * 1024

@@ -14,8 +14,16 @@ from functools import partial
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
 from volume.context import VolumeContext
 from volume.contract import Overtaken
+from volume.format.state import (
+    CLONE,
+    SNAPSHOT,
+    Pin,
+    VolumeState,
+    needs_parent,
+    next_state,
+    without_pin,
+)
 from volume.log_tail import find_end
-from volume.state import CLONE, SNAPSHOT, Pin, VolumeState, needs_parent, next_state, without_pin
 from volume.state_store import STATE
 from volume.takeover import close_branch
 from volume.unpin import unpin

@@ -10,10 +10,10 @@ from core.errors import NotFound
 from volume.checkpointer import Checkpointer
 from volume.context import VolumeContext
 from volume.disk import LogDisk
-from volume.log_state import LogState
+from volume.format.log_state import LogState
+from volume.format.state import Checkpoint, Revert, VolumeState, next_state
 from volume.log_tail import LogEnd
 from volume.recovery import RecoveredLog
-from volume.state import Checkpoint, Revert, VolumeState, next_state
 from volume.state_store import VersionedState
 from volume.takeover import close_branch
 from volume.unpin import drop_parts

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from core.errors import NotFound, PreconditionFailed, UnknownOutcome
 from store.log_objects import Objects, VolumeObject
-from volume.state import VolumeState, decode_state, encode_state
+from volume.format.state import VolumeState, decode_state, encode_state
 
 STATE = "state"
 TRIES = 40

@@ -16,12 +16,12 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from core.errors import NotFound, PreconditionFailed, UnknownOutcome
-from volume.branch import BranchRow, entry_name
 from volume.context import VolumeContext
 from volume.contract import Overtaken
-from volume.entry import END, Entry, encode_footer
+from volume.format.branch import BranchRow, entry_name
+from volume.format.entry import END, Entry, encode_footer
+from volume.format.state import next_state
 from volume.log_tail import LogEnd
-from volume.state import next_state
 from volume.state_store import VersionedState
 
 END_MARK = "end"

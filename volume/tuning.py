@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from volume.block_address import DATA_BLOCKS_MAX
-from volume.extent_map import LEAF_BLOCKS
+from volume.format.block_address import DATA_BLOCKS_MAX
+from volume.format.extent_map import LEAF_BLOCKS
 
 MIB = 1 << 20
 

@@ -14,13 +14,20 @@ from msgspec.structs import replace
 
 from core.errors import NotFound, PreconditionFailed, RingstackError, UnknownOutcome
 from store.concurrent import map_concurrently
-from volume.branch import entry_name
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES
+from volume.format.branch import entry_name
+from volume.format.space_accounting import RetainedPosition
+from volume.format.state import (
+    Pin,
+    VolumeState,
+    next_state,
+    parts_of,
+    retained_positions,
+    without_pin,
+)
 from volume.history import within_limit
 from volume.recovery import RecoveredLog
-from volume.space_accounting import RetainedPosition
-from volume.state import Pin, VolumeState, next_state, parts_of, retained_positions, without_pin
 from volume.state_store import VersionedState
 
 log = logging.getLogger("ringstack.volume")

@@ -18,12 +18,12 @@ from functools import partial
 from core.env import Env
 from core.errors import RingstackError
 from volume.batch import ZERO_RUN_BLOCKS, Batch, overlay, split_zero_runs, touches
-from volume.block_address import NEVER
-from volume.branch import BranchRow, entry_name
-from volume.cipher import BlockCipher
 from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES, Journal, Mark, WriteAcceptance, WriteCallback
-from volume.entry import Entry, encode_footer
+from volume.format.block_address import NEVER
+from volume.format.branch import BranchRow, entry_name
+from volume.format.cipher import BlockCipher
+from volume.format.entry import Entry, encode_footer
 from volume.log import Log, Ticket
 from volume.read_view import LARGE_BLOCKS, ReadView
 

@@ -8,11 +8,11 @@ from typing import Any
 
 from sim.injection import Patch, Patches, returning
 from volume import maintenance, takeover
-from volume.branch import BranchRow
 from volume.context import VolumeContext
+from volume.format.branch import BranchRow
+from volume.format.state import Checkpoint
 from volume.log import Log, Ticket
 from volume.log_tail import LogEnd
-from volume.state import Checkpoint
 
 Original = Callable[..., Any]
 

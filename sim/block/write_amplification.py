@@ -17,7 +17,7 @@ from sim.env import SimEnv
 from store.log_objects import VolumeObject
 from volume.context import create_context
 from volume.contract import BLOCK_BYTES
-from volume.entry import decode_footer, footer_bytes
+from volume.format.entry import decode_footer, footer_bytes
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
 from volume.tuning import DEFAULT_TUNING, Tuning

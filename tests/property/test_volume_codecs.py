@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from core.errors import Corrupt
-from volume.block_address import DATA_BLOCKS_MAX, HOLE
-from volume.branch import BranchRow
-from volume.checkpoint import (
+from volume.format.block_address import DATA_BLOCKS_MAX, HOLE
+from volume.format.branch import BranchRow
+from volume.format.checkpoint import (
     LeafAddress,
     Root,
     decode_delta,
@@ -20,10 +20,10 @@ from volume.checkpoint import (
     encode_root,
     pack_leaf_addresses,
 )
-from volume.entry import DATA, END, MOVE, Entry, EntryRun, decode_footer, encode_footer
-from volume.leaf import Leaf
-from volume.space_accounting import Ledger
-from volume.state import (
+from volume.format.entry import DATA, END, MOVE, Entry, EntryRun, decode_footer, encode_footer
+from volume.format.leaf import Leaf
+from volume.format.space_accounting import Ledger
+from volume.format.state import (
     Checkpoint,
     CheckpointPart,
     Origin,

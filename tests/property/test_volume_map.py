@@ -10,14 +10,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from volume.batch import ZERO_RUN_BLOCKS, Batch, overlay, split_zero_runs
-from volume.block_address import HOLE, NEVER, address_of, holds_data
-from volume.branch import BranchRow, BranchTable
 from volume.contract import BLOCK_BYTES
-from volume.entry import DATA, MOVE, Entry, EntryRun
-from volume.extent_map import ExtentMap
-from volume.leaf import Leaf
-from volume.log_state import LogState
-from volume.space_accounting import Ledger, RetainedPosition
+from volume.format.block_address import HOLE, NEVER, address_of, holds_data
+from volume.format.branch import BranchRow, BranchTable
+from volume.format.entry import DATA, MOVE, Entry, EntryRun
+from volume.format.extent_map import ExtentMap
+from volume.format.leaf import Leaf
+from volume.format.log_state import LogState
+from volume.format.space_accounting import Ledger, RetainedPosition
 
 LEAF_BLOCKS = 16
 BLOCKS = 70

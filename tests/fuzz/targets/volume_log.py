@@ -25,11 +25,11 @@ from ringstack.services.telemetry.store import entry as points
 from ringstack.services.telemetry.store import manifest
 from sim.env import SimEnv
 from sim.loop import SimLoop
-from volume import checkpoint, entry, state
-from volume.block_address import HOLE
-from volume.branch import BranchRow
-from volume.leaf import Leaf
-from volume.space_accounting import Ledger
+from volume.format import checkpoint, entry, state
+from volume.format.block_address import HOLE
+from volume.format.branch import BranchRow
+from volume.format.leaf import Leaf
+from volume.format.space_accounting import Ledger
 
 RAW = 0x80
 BRANCH = "0123456789abcdef"

@@ -35,8 +35,8 @@ VERSION_CONSTANTS = (
     "objectd.log.record:VERSION",
     "ring.draft:FORMAT",
     "ring.file:VERSION",
-    "volume.entry:VERSION",
-    "volume.state:VERSION",
+    "volume.format.entry:VERSION",
+    "volume.format.state:VERSION",
 )
 STORED_RECORDS = (
     "core.installation:Secrets",
@@ -57,10 +57,10 @@ STORED_RECORDS = (
     "store.record:Split",
     "store.record:Summary",
     "store.record:Versions",
-    "volume.checkpoint:Root",
-    "volume.state:Checkpoint",
-    "volume.state:Pin",
-    "volume.state:VolumeState",
+    "volume.format.checkpoint:Root",
+    "volume.format.state:Checkpoint",
+    "volume.format.state:Pin",
+    "volume.format.state:VolumeState",
 )
 # Add an entry for each new version. Never change an entry that has been published.
 FINGERPRINTS = {

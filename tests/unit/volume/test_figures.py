@@ -13,12 +13,12 @@ from sim.block.write_amplification import amplification
 from store.log_objects import ACCOUNT
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES
-from volume.block_address import address_of
 from volume.contract import BLOCK_BYTES
-from volume.extent_map import ExtentMap
+from volume.format.block_address import address_of
+from volume.format.extent_map import ExtentMap
+from volume.format.state import encode_state
 from volume.keys import MemoryKeys
 from volume.manager import volumes_on
-from volume.state import encode_state
 from volume.tuning import DEFAULT_TUNING
 
 GIB_BLOCKS = (1 << 30) // BLOCK_BYTES

@@ -17,8 +17,8 @@ from tests.unit.volume.faulty_store import B, FaultyObjects, run_on_faulty_store
 from volume import keys, read_view
 from volume.contract import Fenced
 from volume.disk import LogDisk
+from volume.format.state import Checkpoint
 from volume.manager import StoreVolumes
-from volume.state import Checkpoint
 
 DATA, KEY_ID = b"d" * 6 * B, "0" * 32
 

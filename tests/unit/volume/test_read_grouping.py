@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from volume.block_address import GAP_BLOCKS, HOLE, address_of, groups_of, run_count, runs_of
+from volume.format.block_address import GAP_BLOCKS, HOLE, address_of, groups_of, run_count, runs_of
 
 
 def test_nearby_blocks_of_an_object_form_one_group() -> None:

@@ -23,9 +23,9 @@ from tests.support.virtual_time import World, run
 from tests.unit.proxy_repair.replicas import repair
 from volume import removal
 from volume.contract import BLOCK_BYTES
+from volume.format.state import VolumeState, next_state
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes, volumes_on
-from volume.state import VolumeState, next_state
 
 B = BLOCK_BYTES
 

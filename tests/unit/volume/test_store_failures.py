@@ -13,10 +13,10 @@ from sim.block.crash import SMALL_TUNING
 from tests.unit.volume.faulty_store import B, FaultyObjects, run_on_faulty_store
 from volume.contract import Fenced, WriteAcceptance
 from volume.disk import LogDisk
+from volume.format.state import decode_state
 from volume.log import CATCH_UP_DELAY_S
 from volume.manager import StoreVolumes
 from volume.removal import UNFINISHED_S
-from volume.state import decode_state
 from volume.writer import SYNC_WRITES_MIN
 
 

@@ -22,8 +22,8 @@ from numpy.typing import NDArray
 
 from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
-from volume.entry import Entry, decode_footer
-from volume.state import CheckpointPart
+from volume.format.entry import Entry, decode_footer
+from volume.format.state import CheckpointPart
 
 _TRAILER = struct.Struct("<4sIQ")
 TRAILER_BYTES = _TRAILER.size

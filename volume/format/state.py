@@ -15,9 +15,9 @@ import msgspec
 
 from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, Corrupt, NotFound
-from volume.branch import BranchRow
 from volume.contract import Overtaken, SnapshotInfo, VolumeInfo
-from volume.space_accounting import RetainedPosition
+from volume.format.branch import BranchRow
+from volume.format.space_accounting import RetainedPosition
 
 SNAPSHOT, CLONE, VIEW = "snapshot", "clone", "view"
 VERSION = 1

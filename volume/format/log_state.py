@@ -9,10 +9,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from volume.block_address import HOLE, Addresses, address_of, runs_of
-from volume.entry import END, MOVE, Entry, EntryRun
-from volume.extent_map import ExtentMap
-from volume.space_accounting import Ledger
+from volume.format.block_address import HOLE, Addresses, address_of, runs_of
+from volume.format.entry import END, MOVE, Entry, EntryRun
+from volume.format.extent_map import ExtentMap
+from volume.format.space_accounting import Ledger
 
 
 class LogState:

@@ -19,8 +19,8 @@ from typing import NamedTuple
 import xxhash
 
 from core.errors import Corrupt
-from volume.block_address import DATA_BLOCKS_MAX, HOLE
 from volume.contract import BLOCK_BYTES, SIZE_MAX
+from volume.format.block_address import DATA_BLOCKS_MAX, HOLE
 
 DATA, MOVE, END = 1, 2, 3
 MAGIC = b"RSVE"

@@ -11,8 +11,16 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from volume.block_address import NEVER, OFFSET_BITS, Addresses, Run, data_mask, holds_data, runs_of
-from volume.leaf import Displaced, Leaf, count_objects
+from volume.format.block_address import (
+    NEVER,
+    OFFSET_BITS,
+    Addresses,
+    Run,
+    data_mask,
+    holds_data,
+    runs_of,
+)
+from volume.format.leaf import Displaced, Leaf, count_objects
 
 LEAF_BLOCKS = 16_384  # 64 MiB
 LEAVES_COUNTED = 512  # Leaves counted in one batch.

@@ -15,7 +15,7 @@ import struct
 import numpy as np
 
 from core.errors import Corrupt
-from volume.block_address import HOLE, NEVER, OFFSET_BITS, Addresses, data_mask, holds_data
+from volume.format.block_address import HOLE, NEVER, OFFSET_BITS, Addresses, data_mask, holds_data
 
 _HEAD = struct.Struct("<IBxxxQ")  # Granule, bytes per number, base.
 # Range of object numbers that a four-byte leaf can represent.

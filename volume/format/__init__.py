@@ -1,0 +1,1 @@
+"""The stored form of a volume: log entries, checkpoints and the block map."""
