@@ -33,7 +33,7 @@ from tests.contract.hypervisors import (
     Exports,
     libvirt_hypervisor,
 )
-from tests.unit.noded.cluster import add_node, create_primary
+from tests.unit.ringstack.noded.cluster import add_node, create_primary
 
 DRIVE = {"openstack/latest/user_data": base64.b64encode(b"from the source").decode()}
 

@@ -13,8 +13,8 @@ from proxy.s3.app import S3Api
 from proxy.s3.protocol.xml import parse
 from tests.model.memory_store import MemoryStore
 from tests.support.static_authenticator import StaticAuthenticator
-from tests.unit.proxy_s3.s3_harness import CREDENTIALS, POLICIES
-from tests.unit.proxy_s3.signer import MODES, SHA256, Signer
+from tests.unit.proxy.s3.s3_harness import CREDENTIALS, POLICIES
+from tests.unit.proxy.s3.signer import MODES, SHA256, Signer
 
 
 class FixedEnv:

@@ -40,7 +40,7 @@ from store.record import Draft, ObjectName
 from store.register.record_cache import RecordCache
 from tests.support.encrypted_store import encrypted
 from tests.support.local_cluster import KEY, LocalCluster
-from tests.unit.proxy_s3.signer import HEADER, NONE, QUERY, RawRequest, Signer
+from tests.unit.proxy.s3.signer import HEADER, NONE, QUERY, RawRequest, Signer
 
 ACCOUNT = "AUTH_p"
 HOST = "127.0.0.1:8080"

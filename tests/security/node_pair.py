@@ -14,7 +14,7 @@ from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, Link, ServerConnection
 from core.rpc.mtls import Trust
 from ringstack.noded.server import NodeServer
-from tests.unit.noded.cluster import add_node, create_primary
+from tests.unit.ringstack.noded.cluster import add_node, create_primary
 
 CLUSTER_KEY = b"k" * 32
 

@@ -16,7 +16,7 @@ from computed.agent.migration_tunnel import Stream, Tunnel, closing
 from computed.contract import Disk, Domain, Migration
 from core.errors import Refused, Unavailable
 from core.rpc.mtls import Trust
-from tests.unit.noded.cluster import add_node, create_primary
+from tests.unit.ringstack.noded.cluster import add_node, create_primary
 
 DISK = Disk("v", "a", "vda", "a", "/data/a.sock")
 DOMAIN = Domain("0b6a8f1e", "instance-1", 128, 1, (DISK,), config_drive={"a": ""})

@@ -31,7 +31,7 @@ from ringstack.noded.gossip import Gossip, call_node
 from ringstack.noded.join_token import decode_token
 from ringstack.noded.shared_keys import SharedKeys
 from tests.security.node_pair import CLUSTER_KEY, Pair, free_port, running_noded
-from tests.unit.noded.cluster import NOW_US, add_node, build_join_request, create_primary
+from tests.unit.ringstack.noded.cluster import NOW_US, add_node, build_join_request, create_primary
 
 
 @pytest.fixture

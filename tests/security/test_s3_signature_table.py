@@ -13,8 +13,8 @@ import pytest
 
 from proxy.s3.protocol.route import BUCKET, OBJECT, OPERATIONS
 from tests.model.memory_store import MemoryStore
-from tests.unit.proxy_s3.s3_harness import POLICIES, S3Harness
-from tests.unit.proxy_s3.signer import HEADER, MODES, NONE, QUERY, Signer
+from tests.unit.proxy.s3.s3_harness import POLICIES, S3Harness
+from tests.unit.proxy.s3.signer import HEADER, MODES, NONE, QUERY, Signer
 
 QUERIES = {
     "UploadPart": [("partNumber", "1"), ("uploadId", "0" * 32)],
@@ -235,7 +235,7 @@ def test_signature_v2_does_not_bypass_authentication(harness):
     from botocore.awsrequest import AWSRequest
     from botocore.credentials import Credentials
 
-    from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY, RawRequest
+    from tests.unit.proxy.s3.signer import ACCESS_KEY, SECRET_KEY, RawRequest
 
     for key, secret in ((ACCESS_KEY, "wrong"), ("AKIDOTHER00000000000", SECRET_KEY)):
         for kind in (HmacV1Auth, HmacV1QueryAuth):

@@ -14,7 +14,7 @@ from store.cluster import Replicas
 from store.record import Draft
 from store.register.register_types import NewRecord, Register, StoredRecord
 from store.round import Round
-from tests.unit.proxy_store.cloud import Cloud, object_name
+from tests.unit.store.cloud import Cloud, object_name
 
 BODY = bytes(range(256)) * 200
 # Returns the final read, which must equal BODY.

@@ -21,7 +21,7 @@ from tests.sim.split_histories import (
     request_repeated_after_a_reclaimed_deletion,
     write_after_the_final_copy,
 )
-from tests.unit.proxy_store.cloud import A, C, Cloud, object_name
+from tests.unit.store.cloud import A, C, Cloud, object_name
 
 History = Callable[[Cloud], Awaitable[bool]]
 

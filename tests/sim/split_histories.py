@@ -18,7 +18,7 @@ from store.record import OBJECTS, Draft, ListQuery
 from store.register.register_types import NewRecord
 from store.split.copy import RangeCopy
 from store.split.splitter import Splitter
-from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, pieces
+from tests.unit.store.cloud import A, C, Cloud, now_s, object_name, pieces
 
 BODY = bytes(range(256)) * 100
 Step = Callable[[], Awaitable[object]]

@@ -22,7 +22,7 @@ from store.changes import backlog
 from store.changes.recorder import ChangeRecorder
 from store.record import ObjectName
 from store.shards import ShardLimits
-from tests.unit.proxy_store.cloud import Cloud, on_cloud
+from tests.unit.store.cloud import Cloud, on_cloud
 
 SETTLE_S = 90.0  # Longer than every lease and retry delay.
 Story = Callable[[Cloud, Watchers], Awaitable[None]]

@@ -12,7 +12,7 @@ from tests.sim.exactly_once_histories import (
     BODY,
     HISTORIES,
 )
-from tests.unit.proxy_store.cloud import on_cloud
+from tests.unit.store.cloud import on_cloud
 
 
 @pytest.mark.parametrize("mutant", sorted(HISTORIES))

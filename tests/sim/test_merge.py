@@ -23,7 +23,7 @@ from tests.sim.split_histories import (
     fill,
     merge,
 )
-from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud
+from tests.unit.store.cloud import A, C, Cloud, object_name, on_cloud
 
 
 @pytest.mark.parametrize(("mutant", "history"), HISTORIES)

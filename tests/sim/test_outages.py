@@ -22,7 +22,7 @@ from sim.run import range_ballots
 from store import names
 from store.objects.reader_leases import LeasedStream
 from store.record import PARTS, Draft, ListQuery
-from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud
+from tests.unit.store.cloud import A, C, Cloud, now_s, object_name, on_cloud
 
 BODY = b"body" * 3000
 CODED_BODY = BODY * 10  # A smaller body is replicated even in an erasure-coded container.

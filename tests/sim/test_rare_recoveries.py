@@ -12,7 +12,7 @@ from objectd.rollback_marker import MarkerValues
 from store.record import ListQuery
 from store.repair.resync import Resync
 from store.split.copy import RangeCopy
-from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud
+from tests.unit.store.cloud import A, C, Cloud, object_name, on_cloud
 
 
 def test_resync_is_repeated_after_a_ring_change(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,7 +19,7 @@ from store.cluster import Target
 from store.repair import resync
 from store.repair.agent import heal
 from store.repair.throttle import Throttle
-from tests.unit.proxy_store.cloud import Cloud, object_name, on_cloud
+from tests.unit.store.cloud import Cloud, object_name, on_cloud
 
 NAMES = [f"photo {number:02}" for number in range(20)]
 

@@ -32,7 +32,7 @@ from tests.sim.split_histories import (
     read,
     split,
 )
-from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, object_name, on_cloud
+from tests.unit.store.cloud import A, C, Cloud, now_s, object_name, on_cloud
 
 
 @pytest.mark.parametrize("change", [split, merge])

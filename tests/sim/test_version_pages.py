@@ -28,7 +28,7 @@ from tests.sim.version_page_histories import (
     page_names,
     put_versions,
 )
-from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud
+from tests.unit.store.cloud import A, C, Cloud, object_name, on_cloud
 
 
 @pytest.mark.parametrize("mutant", sorted(HISTORIES))

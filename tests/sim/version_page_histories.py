@@ -11,7 +11,7 @@ from core.errors import RingstackError
 from sim.version_pages import check_pages
 from store.record import VERSIONS, ListQuery
 from store.register.register_types import MutationResult
-from tests.unit.proxy_store.cloud import A, C, Cloud, object_name
+from tests.unit.store.cloud import A, C, Cloud, object_name
 
 K = object_name("o")
 REAPED_S = 10  # Longer than the simulated reaper's delay.

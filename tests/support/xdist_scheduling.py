@@ -11,8 +11,8 @@ from xdist.scheduler import LoadScopeScheduling
 
 # These tests are distributed individually, so that no worker is idle at the end of a run.
 SPLIT_BY_TEST = (
-    "tests/unit/stackd/test_data_retention.py",
-    "tests/unit/stackd/test_restoration.py",
+    "tests/unit/ringstack/services/orchestration/engine/test_data_retention.py",
+    "tests/unit/ringstack/services/orchestration/engine/test_restoration.py",
     "tests/unit/volume/",  # The last directory of `make test`.
 )
 # The files of each of these directories share a running cloud or the parsed source code.

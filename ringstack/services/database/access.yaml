@@ -1,5 +1,5 @@
 # An instance needs an engine's image, which the cloud of the access matrix lacks. The rows therefore
-# name a missing resource, `victim`. tests/unit/databased/test_trove_api.py sends them again with a
+# name a missing resource, `victim`. tests/unit/ringstack/services/database/test_trove_api.py sends them again with a
 # real instance, backup and configuration group in its place.
 rows:
   database:

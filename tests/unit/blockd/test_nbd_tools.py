@@ -16,7 +16,7 @@ from blockd.nbd.server import NbdServer, tls_settings
 from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, Trust
 from tests.support import nbd_tools
 from tests.support.nbd_tools import nbdsh, run
-from tests.unit.noded.cluster import add_node, create_primary
+from tests.unit.ringstack.noded.cluster import add_node, create_primary
 from volume.memory import MemoryVolumes
 
 pytestmark = pytest.mark.slow

@@ -21,7 +21,7 @@ from objectd.main import check_identity
 from ringstack.apid.schema_revisions import known_revisions
 from ringstack.apid.services import SCHEMA_OWNERS, SERVICES
 from ringstack.upgrade.rollback import PREVIOUS_KEYS
-from tests.unit.noded.cluster import create_primary
+from tests.unit.ringstack.noded.cluster import create_primary
 
 DEVICE = DeviceIdentity(3, "d3", "installation", 10, 7)
 

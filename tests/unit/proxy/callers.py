@@ -19,7 +19,7 @@ from ring.policy import Policy
 from store.record import Draft, ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
-from tests.unit.proxy_s3.signer import Signer
+from tests.unit.proxy.s3.signer import Signer
 
 OWNER_ACCOUNT = "AUTH_own"
 HOST = "store.example"

@@ -24,7 +24,7 @@ from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 from tests.unit.proxy.callers import CALLERS, HOST, OWNER_ACCOUNT, make_identity
-from tests.unit.proxy_s3.signer import Signer
+from tests.unit.proxy.s3.signer import Signer
 
 BUCKET = "bkt"
 TEMP_URL_KEY = "temp-url-key"

@@ -1,6 +1,6 @@
 """Tests that every supported condition key has a value, and others are rejected.
 
-The STS keys are tested in `tests/unit/iam/test_sessions.py`.
+The STS keys are tested in `tests/unit/ringstack/services/iam/test_sessions.py`.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from tests.contract.volume_tuning import SMALL_TUNING
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES, LocalCluster
 from tests.support.virtual_time import World, run
-from tests.unit.proxy_repair.replicas import repair
+from tests.unit.store.repair.replicas import repair
 from volume import removal
 from volume.contract import BLOCK_BYTES
 from volume.format.state import VolumeState, next_state
