@@ -13,14 +13,14 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from authd.identity import password
-from tests.support.postgres import PostgresServer
+from tests.support.plugins.xdist_scheduling import ByFile
 from tests.support.row_checks import checked_writes
-from tests.support.xdist_scheduling import ByFile
+from tests.support.servers.postgres import PostgresServer
 
 pytest_plugins = [
-    "tests.support.cost_limit",
-    "tests.support.duration_plugin",
-    "tests.support.long_plugin",
+    "tests.support.plugins.cost_limit",
+    "tests.support.plugins.duration_plugin",
+    "tests.support.plugins.long_plugin",
 ]
 
 settings.register_profile(
@@ -62,6 +62,6 @@ def postgres() -> Iterator[PostgresServer]:
 def _cheap_password_hashes(request: pytest.FixtureRequest) -> Iterator[None]:
     """Lower argon2's cost. The security tests and clouds of real processes keep the default."""
     with pytest.MonkeyPatch.context() as patch:
-        if request.path.parent.name != "security":
+        if not request.node.nodeid.startswith("tests/security/"):
             patch.setattr(password, "MEMORY_KIB", password.MEMORY_KIB // 16)
         yield

@@ -38,9 +38,9 @@ from ringstack.services.telemetry.alarms.evaluation import Decision
 from ringstack.services.telemetry.service import Service as MeterService
 from ringstack.services.telemetry.tables.alarm import alarm_job
 from tests.access.tenants import PASSWORD, Tenants
-from tests.support.console_harness import ConsoleUser
-from tests.support.iam_harness import document_of
-from tests.support.webhook import Webhook
+from tests.support.servers.webhook import Webhook
+from tests.support.services.console_harness import ConsoleUser
+from tests.support.services.iam_harness import document_of
 
 LIFETIME_S = 300  # Of every grant whose creator can choose one.
 _SERVER_NUMBERS = itertools.count(1)

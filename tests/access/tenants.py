@@ -28,7 +28,12 @@ from ringstack.services.orchestration.messaging import parse_xml
 from ringstack.services.queues.delivery.webhooks import Webhook
 from ringstack.services.queues.delivery.worker import DeliveryWorker
 from ringstack.services.telemetry.settings import FILE
-from tests.support.console_harness import POLL_INTERVAL_S, POLLS_MAX, ConsoleHarness, ConsoleUser
+from tests.support.services.console_harness import (
+    POLL_INTERVAL_S,
+    POLLS_MAX,
+    ConsoleHarness,
+    ConsoleUser,
+)
 
 PASSWORD = "correct horse battery"
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}

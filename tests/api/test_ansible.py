@@ -12,8 +12,8 @@ from ringstack.image_builder import image as guest_image
 from ringstack.machine import compute_prerequisites
 from tests.api.client_programs import ANSIBLE_OPENSTACK_PACKAGES, ANSIBLE_OPENSTACK_VENV, ROOT
 from tests.support import tool_install
+from tests.support.labs.two_node_lab import until
 from tests.support.running_cloud import RunningCloud
-from tests.support.two_node_lab import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import debian_generic_image
 from tests.support.doc_page import run_page
-from tests.support.metal_lab import client_directory, metal_lab
+from tests.support.images import debian_generic_image
+from tests.support.labs.metal_lab import client_directory, metal_lab
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -15,7 +15,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from tests.support import load_clock
-from tests.support.cost_limit import CostLimit
+from tests.support.plugins.cost_limit import CostLimit
 from tests.support.running_cloud import RunningCloud
 
 REVOKED_WITHIN_S = 1.0

@@ -16,7 +16,8 @@ import openstack
 import pytest
 from openstack.connection import Connection
 
-from tests.support import disk_images, load_clock, tool_install
+from tests.support import load_clock, tool_install
+from tests.support.images import disk_images
 from tests.support.running_cloud import RunningCloud
 
 ROOT = Path(__file__).parents[2]

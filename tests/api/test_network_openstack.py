@@ -19,7 +19,7 @@ from openstack.connection import Connection
 from openstack.exceptions import ConflictException, HttpException, SDKException
 
 from tests.support import load_clock
-from tests.support.network_host import ReportingHost
+from tests.support.labs.network_host import ReportingHost
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]

@@ -16,8 +16,8 @@ import pytest
 
 from ringstack.services.load_balancer.api.kinds import PROVIDERS
 from tests.support import figures, tempest_run, tool_install
+from tests.support.labs.two_node_lab import TwoNodeLab, until
 from tests.support.running_cloud import RunningCloud
-from tests.support.two_node_lab import TwoNodeLab, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 VENV = Path(__file__).parents[2] / ".venv" / "octavia"

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import requests
 
-from tests.support.openid_provider import OpenIdProvider
 from tests.support.running_cloud import BIN, RunningCloud
+from tests.support.servers.openid_provider import OpenIdProvider
 
 pytestmark = pytest.mark.slow
 RULES = [

@@ -22,8 +22,8 @@ from core.installation import Installation
 from ringstack.machine import self_signed
 from ringstack.machine.ports import free_port
 from tests.support import tool_install
+from tests.support.labs.two_node_lab import until
 from tests.support.running_cloud import RunningCloud, create_file_tree, differences
-from tests.support.two_node_lab import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 DOC_PAGE = Path(__file__).parents[2] / "docs" / "operations/https.md"

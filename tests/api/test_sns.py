@@ -12,8 +12,8 @@ import boto3
 import pytest
 import requests
 
+from tests.support.queues.sns_harness import verify_signature
 from tests.support.running_cloud import RunningCloud
-from tests.support.sns_harness import verify_signature
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 TIMEOUT_S = 60

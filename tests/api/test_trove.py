@@ -16,7 +16,7 @@ import pytest
 
 from tests.api.client_programs import PROGRAMS, PROVIDER, PROVIDER_DIR
 from tests.support import figures, tempest_run, tool_install
-from tests.support.engine_cloud import EngineCloud, engine_cloud, until
+from tests.support.labs.engine_cloud import EngineCloud, engine_cloud, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 VENV = Path(__file__).parents[2] / ".venv" / "trove"

@@ -16,8 +16,8 @@ from ringstack.services.telemetry.contract import Incoming
 from ringstack.services.telemetry.points import MemoryPoints, Points
 from ringstack.services.telemetry.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
-from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES, LocalCluster
+from tests.support.services.identity_harness import FakeClockEnv
 
 A, B, C = (f"{letter * 8}-0000-4000-8000-{letter * 12}" for letter in "abc")
 DAY_S = 86_400

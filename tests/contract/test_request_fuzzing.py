@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from tests.support.api_fuzzer import ApiFuzzer
-from tests.support.compute_harness import IMAGE, ComputeHarness
-from tests.support.identity_harness import IdentityHarness
-from tests.support.image_harness import ImageHarness
-from tests.support.network_harness import NetworkHarness
+from tests.support.services.compute_harness import IMAGE, ComputeHarness
+from tests.support.services.identity_harness import IdentityHarness
+from tests.support.services.image_harness import ImageHarness
+from tests.support.services.network_harness import NetworkHarness
 
 REQUEST_COUNT = 250
 PATCH = {"content-type": "application/openstack-images-v2.1-json-patch"}

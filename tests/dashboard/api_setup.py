@@ -12,7 +12,7 @@ from core.http.message import Request
 from ringstack.dashboard.request_context import PageRequest
 from ringstack.dashboard.session import Session
 from tests.dashboard.console_client import ConsoleClient, LoadedPage
-from tests.support.console_harness import ConsoleHarness, ConsoleUser
+from tests.support.services.console_harness import ConsoleHarness, ConsoleUser
 
 PUBLIC_KEY = "ssh-ed25519 " + b64encode(b"\0\0\0\x0bssh-ed25519\0\0\0 " + bytes(range(32))).decode()
 COMPUTE, VOLUME, METRIC = "/compute/v2.1", "/volume/v3/{}", "/metric/v1"

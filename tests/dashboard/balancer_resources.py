@@ -5,7 +5,7 @@ from __future__ import annotations
 from ringstack.services.load_balancer.fakehost import FakeHost
 from ringstack.services.load_balancer.service import Service
 from tests.dashboard.console_client import LoadedPage
-from tests.support.console_harness import ConsoleHarness, ConsoleUser
+from tests.support.services.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.tls_certificates import self_signed
 
 

@@ -10,8 +10,8 @@ import pytest
 
 from tests.dashboard import browser
 from tests.dashboard.console_client import ConsoleClient
-from tests.support.console_harness import ConsoleHarness
 from tests.support.running_cloud import RunningCloud
+from tests.support.services.console_harness import ConsoleHarness
 
 
 @pytest.fixture(scope="session")

@@ -15,9 +15,9 @@ from ringstack.services.managed_guests.contract import ENGINE_PROPERTY, VERSION_
 from ringstack.services.managed_guests.tables import guest
 from tests.dashboard.cloud_resources import CloudResources
 from tests.dashboard.console_client import LoadedPage
-from tests.support.console_harness import ConsoleHarness, ConsoleUser
-from tests.support.fake_database import healthy_report
-from tests.support.guest_harness import VERSIONS, FakeAgent
+from tests.support.services.console_harness import ConsoleHarness, ConsoleUser
+from tests.support.services.fake_database import healthy_report
+from tests.support.services.guest_harness import VERSIONS, FakeAgent
 
 POLL_INTERVAL_S, POLLS_MAX = 0.1, 600
 SPARK_TRUST = {

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from ringstack.dashboard.pages.documentation import load_document, published_files
 from tests.dashboard.console_client import LoadedPage
 from tests.support import load_clock
-from tests.support.console_harness import ConsoleHarness, ConsoleUser
+from tests.support.services.console_harness import ConsoleHarness, ConsoleUser
 
 TIMEOUT_S = 120.0
 MENU_XPATH = "//nav[@id='places']//li/a/text()"

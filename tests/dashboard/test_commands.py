@@ -24,8 +24,8 @@ from ringstack.dashboard.pages.telemetry.alarm_editor import create_commands
 from ringstack.dashboard.pages.telemetry.alarm_metrics import METRICS
 from ringstack.dashboard.render import CURL, TEMPLATES
 from tests.dashboard.console_client import ConsoleClient
-from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.running_cloud import RunningCloud
+from tests.support.services.console_harness import ConsoleHarness, ConsoleUser
 
 QUOTED, UNQUOTED = "@quoted@", "@unquoted@"
 QUOTING_FILTERS = {"shell", "last", "aws", "int"}

@@ -6,7 +6,7 @@ import itertools
 
 from core.errors import Refused
 from ringstack.dashboard.pages.network.security_groups import RULE_PRESETS, rule_from_form
-from tests.support.console_harness import ConsoleHarness, ConsoleUser
+from tests.support.services.console_harness import ConsoleHarness, ConsoleUser
 
 CIDR = "203.0.113.0/24"
 

@@ -24,7 +24,7 @@ from tests.dashboard.fields.forms import Form, Values, parse_forms, pattern_of
 from tests.dashboard.fields.recorder import Exchange, Recorder
 from tests.dashboard.fields.resources import Resources
 from tests.dashboard.fields.samples import SAMPLES, Sample
-from tests.support.console_harness import ADDRESS, ConsoleHarness, ConsoleUser
+from tests.support.services.console_harness import ADDRESS, ConsoleHarness, ConsoleUser
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 SKIPPED_LINKS = re.compile(

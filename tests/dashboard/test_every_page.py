@@ -17,7 +17,7 @@ from ringstack.dashboard.render import compress, render_anonymous
 from ringstack.dashboard.request_context import ConsoleContext, PageRequest
 from ringstack.dashboard.routes import PAGES
 from ringstack.dashboard.session import Session
-from tests.support.console_harness import ConsoleHarness, ConsoleUser
+from tests.support.services.console_harness import ConsoleHarness, ConsoleUser
 
 API_CALLS_MAX = 6
 PAGE_BYTES_MAX = 25_000

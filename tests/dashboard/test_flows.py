@@ -35,7 +35,7 @@ from tests.dashboard.cloud_resources import (
 )
 from tests.support import preloaded, tool_install
 from tests.support.running_cloud import BIN, RunningCloud
-from tests.support.web_server import WebServer
+from tests.support.servers.web_server import WebServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 PLUGINS = ("python-openstackclient==10.5.0", "python-heatclient==5.3.0", "aodhclient==3.12.0")

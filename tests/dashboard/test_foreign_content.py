@@ -22,8 +22,8 @@ from ringstack.dashboard.request_context import ConsoleContext, PageRequest
 from ringstack.dashboard.session import Session
 from tests.dashboard.api_setup import api_request
 from tests.dashboard.console_client import ConsoleClient
-from tests.support.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.running_cloud import RunningCloud
+from tests.support.services.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.virtual_time import World, run
 
 

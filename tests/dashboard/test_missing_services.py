@@ -11,7 +11,7 @@ from ringstack.dashboard.routes import PAGES
 from ringstack.dashboard.services import REQUIRED_SERVICES, missing_for_page
 from tests.dashboard.console_client import ConsoleClient
 from tests.dashboard.page_checks import MENU_XPATH, disable_services, get_service_ids, wait_for_text
-from tests.support.console_harness import ConsoleHarness, ConsoleUser
+from tests.support.services.console_harness import ConsoleHarness, ConsoleUser
 
 IDENTITY_PAGES = (
     *("overview", "keys", "credentials", "people", "limits", "account"),

@@ -19,7 +19,7 @@ from ringstack.dashboard.pages.resource_types import SOURCES, Result
 from ringstack.dashboard.routes import PAGES, find_route
 from tests.dashboard.console_client import LoadedPage
 from tests.dashboard.page_checks import assert_resolves
-from tests.support.console_harness import SECRETS, ConsoleHarness, ConsoleUser, check_page
+from tests.support.services.console_harness import SECRETS, ConsoleHarness, ConsoleUser, check_page
 
 GROUPS = "//main//section//h2/text()"
 NOTICES = "//main//*[@role='status']/p"

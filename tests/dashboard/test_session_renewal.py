@@ -9,7 +9,7 @@ import pytest
 from ringstack.dashboard.app import Console
 from ringstack.dashboard.cookies import REFRESH_COOKIE
 from ringstack.dashboard.login_links import LoginLinks
-from tests.support.console_harness import ADDRESS, ConsoleHarness, ConsoleUser
+from tests.support.services.console_harness import ADDRESS, ConsoleHarness, ConsoleUser
 
 PAGE = "/console/account"
 LINK = {"accept": "text/html", "referer": f"{ADDRESS}/console/overview"}

@@ -27,7 +27,7 @@ from tests.ha.load import (
     body_of,
     s3_client,
 )
-from tests.support.ha_lab import HaLab, Machine, until
+from tests.support.labs.ha_lab import HaLab, Machine, until
 
 RECOVERY_MAX_S = 35.0
 FAULT_MIN_S = 30.0  # Long enough for the database's leader lock and all leases to expire.

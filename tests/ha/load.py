@@ -23,7 +23,7 @@ import openstack
 import pytest
 
 from tests.support import load_clock
-from tests.support.ha_lab import Api, HaLab, Machine
+from tests.support.labs.ha_lab import Api, HaLab, Machine
 
 BUCKET = "load"
 FLAVOR = "load"

@@ -10,7 +10,7 @@ from ringstack.noded.database_cluster import packages
 from ringstack.noded.database_cluster.health import query_health
 from ringstack.noded.database_cluster.verdict import HEALTHY, Health
 from tests.support import tool_install
-from tests.support.ha_lab import HaLab, Machine, until
+from tests.support.labs.ha_lab import HaLab, Machine, until
 
 TIMEOUT_S = 180.0
 

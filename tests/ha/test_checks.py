@@ -10,7 +10,7 @@ import pytest
 from core.auth import keyring
 from tests.ha import roles
 from tests.ha.load import BUCKET, NETWORKS, create_load_resources, s3_client
-from tests.support.ha_lab import Api, HaLab, Machine, until
+from tests.support.labs.ha_lab import Api, HaLab, Machine, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 CREATE_SERVER = ("openstack", "server", "create", "--flavor", "load", "--image", "load")

@@ -23,8 +23,8 @@ from keystoneauth1.identity import v3
 from ringstack.noded.database_cluster import packages
 from sim.chaos.network import SUBNET, ip
 from tests.support import tool_install
-from tests.support.ha_lab import HaLab, Machine, until
-from tests.support.postgres import PostgresServer
+from tests.support.labs.ha_lab import HaLab, Machine, until
+from tests.support.servers.postgres import PostgresServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 VIRTUAL_IP = f"{SUBNET}.100"

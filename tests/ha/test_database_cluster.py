@@ -34,7 +34,7 @@ from ringstack.noded.database_cluster.layout import CLIENT, DATABASE, MEMBER, RO
 from ringstack.noded.database_cluster.seat_files import FALLBACK, seat_directory
 from ringstack.noded.database_cluster.verdict import HEALTHY, Health
 from tests.support import tool_install
-from tests.support.ha_lab import Api, HaLab, Machine, until
+from tests.support.labs.ha_lab import Api, HaLab, Machine, until
 from tests.support.packages import s3_client
 from tests.support.running_cloud import RunningCloud
 

@@ -10,7 +10,7 @@ import pytest
 from tests.ha import roles
 from tests.ha.fault_run import FAULTS, FaultRun
 from tests.ha.load import IGNORE_SDK_WARNINGS, create_load_resources
-from tests.support.ha_lab import HaLab
+from tests.support.labs.ha_lab import HaLab
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, IGNORE_SDK_WARNINGS]
 VICTIMS = {"nodes": ("n0", "n1", "n2"), "roles": ("database", "primary", "database")}

@@ -16,9 +16,9 @@ from core.runtime.netns import host_namespace, list_namespaces
 from networkd.plan import names, router_claims
 from networkd.plan.plan import CLAIM_ETHERTYPE
 from sim.chaos.network import ip
-from tests.support import network_lab
-from tests.support.ha_lab import Api, HaLab, Machine, until
-from tests.support.postgres import PostgresServer
+from tests.support.labs import network_lab
+from tests.support.labs.ha_lab import Api, HaLab, Machine, until
+from tests.support.servers.postgres import PostgresServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 NETWORK = "/network/v2.0"

@@ -13,7 +13,7 @@ from ring.store import RingStore
 from tests.ha import roles
 from tests.ha.fault_run import FaultRun
 from tests.ha.load import BUCKET, IGNORE_SDK_WARNINGS, SERVERS, create_load_resources, s3_client
-from tests.support.ha_lab import Api, HaLab, Machine, until
+from tests.support.labs.ha_lab import Api, HaLab, Machine, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, IGNORE_SDK_WARNINGS]
 # Each round appends its number to a file, and then compares the file on disk with all numbers.

@@ -13,7 +13,7 @@ from ringstack.machine.locate_data_dir import environment_for
 from sim.chaos.network import ip
 from tests.ha import roles
 from tests.support.doc_page import BLOCK, DOCS
-from tests.support.ha_lab import COMMAND_TIMEOUT_S, HaLab, Machine, until
+from tests.support.labs.ha_lab import COMMAND_TIMEOUT_S, HaLab, Machine, until
 from tests.support.running_cloud import BIN
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

@@ -8,8 +8,8 @@ import pytest
 import requests
 
 from core.runtime.netns import list_namespaces
-from tests.support.ha_lab import HaLab, until
-from tests.support.postgres import PostgresServer
+from tests.support.labs.ha_lab import HaLab, until
+from tests.support.servers.postgres import PostgresServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 SERVICES = "/compute/v2.1/os-services?binary=nova-compute"

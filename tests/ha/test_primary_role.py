@@ -26,8 +26,8 @@ from ringstack.noded.cluster_state.activation import activate, set_controllers
 from ringstack.noded.controllers import has_authority_key
 from ringstack.noded.shared_keys import SharedKeys
 from tests.support import load_clock
-from tests.support.postgres import PostgresServer
 from tests.support.running_cloud import RunningCloud
+from tests.support.servers.postgres import PostgresServer
 from tests.system.nodes import free_ports, nodes, run_failing_command, wait_until
 from tests.system.swift import Swift
 

@@ -17,7 +17,7 @@ from ringstack.noded.database_cluster import packages
 from ringstack.noded.database_cluster.record import read_record
 from ringstack.noded.database_cluster.seat_files import seat_directory
 from tests.support import tool_install
-from tests.support.ha_lab import Api, HaLab, Machine, until
+from tests.support.labs.ha_lab import Api, HaLab, Machine, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -20,8 +20,10 @@ from ringstack.image_builder import engine_image
 from ringstack.noded.database_cluster import packages as database_packages
 from sim.chaos.network import Network, ip
 from tests.lifecycle.node import CACHE, Node
-from tests.support import debian_image, ha_cleanup, tool_install
-from tests.support.ha_lab import enter_hub
+from tests.support import tool_install
+from tests.support.images import debian_image
+from tests.support.labs import ha_cleanup
+from tests.support.labs.ha_lab import enter_hub
 from tests.support.releases import ROOT
 
 PUBLIC_GATEWAY = "172.24.4.1"  # The gateway of a new cloud's public subnet.

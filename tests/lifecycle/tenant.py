@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from tests.lifecycle.clients import TIMEOUT_S, AccessKey, Endpoint, Session, password_login
 from tests.lifecycle.waiting import CANCELLED, until
 from tests.support import tool_install
-from tests.support.metal_lab import SSH_OPTIONS
+from tests.support.labs.metal_lab import SSH_OPTIONS
 
 IDENTITY = "/identity/v3"
 # Every password and payload contains this text, which must never cross the network unencrypted.

@@ -30,8 +30,8 @@ from ringstack.noded.backup.contents import state_digest
 from ringstack.noded.backup.snapshot import snapshot_postgresql
 from tests.old_data import contents
 from tests.support import tool_install
-from tests.support.postgres import PostgresServer
 from tests.support.running_cloud import BIN, RunningCloud
+from tests.support.servers.postgres import PostgresServer
 from tests.system.guests import wait_until
 from tests.system.nodes import free_ports, join, nodes
 

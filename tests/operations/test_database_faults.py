@@ -16,8 +16,8 @@ from core.sql import postgresql
 from core.sql.database import Database
 from core.sql.outage import HEARTBEAT_TIMEOUT_US
 from ringstack.apid.database_watch import record_downtime
-from tests.support.postgres import PostgresServer
-from tests.support.tcp_relay import Relay
+from tests.support.servers.postgres import PostgresServer
+from tests.support.servers.tcp_relay import Relay
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -16,11 +16,11 @@ from botocore.exceptions import ClientError
 
 from authd.token.key_reserve import SCAN_INTERVAL_S
 from core.sql import postgresql
-from tests.support.ha_lab import Api
-from tests.support.postgres import PostgresServer
+from tests.support.labs.ha_lab import Api
+from tests.support.labs.two_node_lab import until
 from tests.support.running_cloud import RunningCloud
-from tests.support.tcp_relay import Relay
-from tests.support.two_node_lab import until
+from tests.support.servers.postgres import PostgresServer
+from tests.support.servers.tcp_relay import Relay
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -21,10 +21,10 @@ from core.installation import Installation
 from ringstack.machine.metrics_port import metrics_address
 from tests.access.cloud import PASSWORD, VictimCloud
 from tests.api.compute_hosts import memory_hosts
+from tests.support.labs.two_node_lab import until
 from tests.support.planted_secrets import PlantedSecrets, encodings
-from tests.support.postgres import ROLE, PostgresServer
 from tests.support.running_cloud import RunningCloud
-from tests.support.two_node_lab import until
+from tests.support.servers.postgres import ROLE, PostgresServer
 from tests.system.nodes import free_ports
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

@@ -21,9 +21,9 @@ from ringstack.machine import self_signed
 from ringstack.machine.certificate import certificate_names
 from ringstack.machine.ports import free_port
 from tests.support.doc_page import run_page
-from tests.support.prometheus import Prometheus, program, promtool
+from tests.support.labs.two_node_lab import until
 from tests.support.running_cloud import RunningCloud
-from tests.support.two_node_lab import until
+from tests.support.servers.prometheus import Prometheus, program, promtool
 from tests.system.nodes import free_ports, join
 from tests.system.swift import Swift
 

@@ -23,9 +23,10 @@ from ringstack.dashboard.pages.documentation import published_files
 from ringstack.image_builder import image as guest_image
 from ringstack.machine import compute_prerequisites
 from ringstack.machine.privileges import find_system_tools
-from tests.support import debian_image, packages, tool_install
+from tests.support import packages, tool_install
+from tests.support.images import debian_image
+from tests.support.labs.two_node_lab import until
 from tests.support.packages import SplitCloud, as_user, chroot_command, in_root, s3_client
-from tests.support.two_node_lab import until
 from tests.system.cloud_files import credentials
 from tests.system.debian_guests import TIMEOUT_S, Guest
 

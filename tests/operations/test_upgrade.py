@@ -19,7 +19,7 @@ from core.sql.database import Database
 from core.sql.schema_upgrade import read_revisions
 from imaged.migrations import HEAD
 from tests.old_data import contents
-from tests.support.postgres import PostgresServer
+from tests.support.labs.two_node_lab import until
 from tests.support.releases import (
     NEXT_FORMAT,
     NEXT_HEAD,
@@ -28,7 +28,7 @@ from tests.support.releases import (
     running_from,
 )
 from tests.support.running_cloud import BIN, RunningCloud
-from tests.support.two_node_lab import until
+from tests.support.servers.postgres import PostgresServer
 from tests.system.cloud_files import file_contents
 from tests.system.nodes import free_ports, join
 

@@ -14,7 +14,7 @@ import pytest
 
 from blockd.db import attachments
 from core.sql import rows
-from tests.support.compute_harness import ComputeHarness
+from tests.support.services.compute_harness import ComputeHarness
 
 CONNECTOR = {"host": "compute1", "mountpoint": "/dev/vdb"}
 

@@ -15,7 +15,7 @@ import pytest
 from core.sql.database import Connection
 from networkd.contract import HostReport
 from networkd.hostsync.hosts import build_snapshot, record
-from tests.support.compute_harness import ComputeHarness
+from tests.support.services.compute_harness import ComputeHarness
 
 NETWORKING = "/network/v2.0"
 

@@ -20,7 +20,7 @@ from core.api.validation import validate
 from core.errors import Corrupt
 from core.timestamps import parse_query_time
 from imaged import locations
-from tests.support.block_harness import BlockStorageHarness
+from tests.support.services.block_harness import BlockStorageHarness
 
 JSON = st.recursive(
     st.one_of(

@@ -22,7 +22,7 @@ from imaged.formats.finding import READ_BYTES_MAX, VIRTUAL_BYTES_MAX, Finding
 from imaged.ingest.format_check import READ_COUNT_MAX
 from imaged.metadefs.bodies import NamespaceBody
 from imaged.patch import MEDIA_TYPES, parse, parse_pointer
-from tests.support import disk_images
+from tests.support.images import disk_images
 
 SEEDS = [
     disk_images.qcow2(),

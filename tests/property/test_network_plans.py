@@ -15,7 +15,7 @@ from networkd import dhcp_options
 from networkd.plan.host_config import HostConfig
 from networkd.plan.state import plan
 from networkd.protocols import NUMBERS
-from tests.support.network_harness import Item, NetworkHarness
+from tests.support.services.network_harness import Item, NetworkHarness
 
 HOST_CONFIG = HostConfig(
     "rs-12345678", tunnel_address="192.0.2.1", nat=True, name_servers=("192.0.2.53",)

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.network_harness import NetworkHarness
+from tests.support.services.network_harness import NetworkHarness
 
 KINDS = {
     "network": "networks",

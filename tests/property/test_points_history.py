@@ -15,8 +15,8 @@ from ringstack.services.telemetry.contract import Incoming
 from ringstack.services.telemetry.points import MemoryPoints, Points
 from ringstack.services.telemetry.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
-from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
+from tests.support.services.identity_harness import FakeClockEnv
 
 METRICS = [f"{number}0000000-0000-4000-8000-000000000000" for number in range(4)]
 METRIC = st.sampled_from(METRICS)

@@ -26,9 +26,9 @@ from tests.access.cloud import Reply, VictimCloud
 from tests.access.matrix import ALLOWED, ROWS
 from tests.access.victim_resources import PLACEHOLDER
 from tests.api.compute_hosts import memory_hosts
-from tests.support.console_harness import ConsoleHarness
-from tests.support.operate_harness import OperateHarness
 from tests.support.running_cloud import RunningCloud
+from tests.support.services.console_harness import ConsoleHarness
+from tests.support.services.operate_harness import OperateHarness
 
 # APIs whose access rules have tests of their own. Every other API needs rows.
 WITHOUT_ROWS = {

@@ -28,7 +28,7 @@ from proxy.s3.protocol.route import BUCKET, OPERATIONS
 from ringstack.dashboard.app import LOGIN_PATHS
 from ringstack.dashboard.routes import PAGES
 from ringstack.services.iam.app import IAM, STS
-from tests.support.console_harness import SECRETS, ConsoleHarness, ConsoleUser
+from tests.support.services.console_harness import SECRETS, ConsoleHarness, ConsoleUser
 
 VARIABLE = re.compile(r"\{\w+\}")
 # The routes that accept POST but leave no event: queries, metric samples and agent reports.

@@ -17,7 +17,7 @@ from core.api.fault import Fault
 from core.auth.identity import Identity
 from core.errors import Unavailable
 from core.http.server import Request
-from tests.support.identity_harness import IdentityHarness
+from tests.support.services.identity_harness import IdentityHarness
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ from authd.login.totp import STEP_S, passcode
 from core.api.fault import Fault
 from core.real import RealEnv
 from core.settings.identity import IdentitySettings
-from tests.support.identity_harness import ANY_PASSWORD, IdentityHarness, Reply
+from tests.support.services.identity_harness import ANY_PASSWORD, IdentityHarness, Reply
 
 SECRET = b"12345678901234567890"
 RULES = {"multi_factor_auth_enabled": True, "multi_factor_auth_rules": [["password", "totp"]]}

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.compute_harness import NETWORK, ComputeHarness
+from tests.support.services.compute_harness import NETWORK, ComputeHarness
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.security.managed_domain import PASSWORD, Domain
-from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness
+from tests.support.services.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness
 
 
 @pytest.fixture(scope="module")

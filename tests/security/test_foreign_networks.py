@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.network_harness import Item, NetworkHarness, Reply
+from tests.support.services.network_harness import Item, NetworkHarness, Reply
 
 
 @pytest.fixture

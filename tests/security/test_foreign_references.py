@@ -12,8 +12,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from tests.support.block_harness import BlockStorageHarness
-from tests.support.network_harness import NetworkHarness
+from tests.support.services.block_harness import BlockStorageHarness
+from tests.support.services.network_harness import NetworkHarness
 
 INSTANCE = "11111111-1111-4111-8111-111111111111"
 

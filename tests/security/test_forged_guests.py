@@ -33,7 +33,7 @@ from networkd.contract import (
     Rule,
     Subnet,
 )
-from tests.support.network_lab import NODE_PORT, Guest, Lab, laboratory, run, until
+from tests.support.labs.network_lab import NODE_PORT, Guest, Lab, laboratory, run, until
 
 pytestmark = pytest.mark.slow
 

@@ -10,7 +10,7 @@ import pytest
 
 from blockd.contract import ExportInfo
 from core.timestamps import format_naive
-from tests.support.block_harness import BlockStorageHarness, MemoryExports
+from tests.support.services.block_harness import BlockStorageHarness, MemoryExports
 
 TRANSFERS = "/volume-transfers"
 

@@ -11,7 +11,7 @@ from core import jump_safe_clock
 from core.timestamps import format_seconds, parse_time
 from tests.access.grants import GRANTS, Scene, url_headers
 from tests.access.tenants import Tenants
-from tests.support.webhook import Webhook
+from tests.support.servers.webhook import Webhook
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "grants.md"
 EXPIRY, USER, PROJECT = 1, 2, 3  # The columns of the page's table.

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from core import limits
 from core.http.server import BodyTruncated, Request, Response
-from tests.support.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
+from tests.support.servers.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
 
 
 class Recorder:

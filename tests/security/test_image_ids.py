@@ -22,9 +22,9 @@ from imaged import attributes
 from imaged.db import images
 from imaged.image_api import ImageAPI
 from imaged.migrations import SCHEMA
-from tests.support.block_harness import PROJECTS as OWNERS
-from tests.support.block_harness import BlockStorageHarness
-from tests.support.image_harness import MIB, ImageHarness
+from tests.support.services.block_harness import PROJECTS as OWNERS
+from tests.support.services.block_harness import BlockStorageHarness
+from tests.support.services.image_harness import MIB, ImageHarness
 
 VICTIM = "11111111-2222-4333-8444-555555555555"
 DATA = b"payroll ".ljust(4096, b".")

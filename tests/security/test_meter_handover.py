@@ -16,8 +16,8 @@ from ringstack.services.telemetry.collection.resource_registry import (
     ResourceRegistry,
     ResourceSample,
 )
-from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.telemetry_harness import TelemetryHarness
 
 SUM = "(aggregate max (metric volume.size mean))"
 

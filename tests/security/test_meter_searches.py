@@ -13,7 +13,7 @@ import pytest
 from core.errors import Unavailable
 from core.fair_lock import REQUESTER
 from ringstack.services.telemetry.query_runner import SearchLimiter
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.telemetry_harness import TelemetryHarness
 
 
 @pytest.fixture(scope="module")

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from ringstack.services.telemetry.metrics.app import routes_of
-from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.telemetry_harness import TelemetryHarness
 
 MEASURES = [{"timestamp": "now", "value": 1}]
 LOW = {"archive_policy_name": "low"}

@@ -11,7 +11,7 @@ from ringstack.services.spark.tables import job_run
 from tests.access.matrix import READER_ROWS
 from tests.access.tenants import Tenants
 from tests.access.victim_resources import PLACEHOLDER
-from tests.support.console_harness import ConsoleUser
+from tests.support.services.console_harness import ConsoleUser
 
 CANARY = "CANARY"
 SECRETS = "/key-manager/v1/secrets"

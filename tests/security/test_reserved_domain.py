@@ -17,7 +17,7 @@ from authd.resource import projects
 from core.auth.service_token import RESERVED_DOMAIN_ID
 from core.sql import rows
 from tests.security.managed_domain import PASSWORD, Domain
-from tests.support.identity_harness import IdentityHarness
+from tests.support.services.identity_harness import IdentityHarness
 
 
 @pytest.fixture

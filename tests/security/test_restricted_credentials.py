@@ -15,7 +15,12 @@ from core.auth.authenticator import Authenticator
 from core.auth.revocation import RevocationList
 from core.errors import Refused
 from core.http.server import Request
-from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness, Reply
+from tests.support.services.identity_harness import (
+    ADMIN_PASSWORD,
+    ADMIN_PROJECT,
+    IdentityHarness,
+    Reply,
+)
 
 LIST_SERVERS_RULE = {"service": "compute", "method": "GET", "path": "/v2.1/servers"}
 

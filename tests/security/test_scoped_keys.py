@@ -22,8 +22,8 @@ from core.auth.identity import Identity
 from core.auth.identity_wire import KeyReply
 from core.http.client import Reply
 from core.timestamps import format_seconds
-from tests.support.console_objects import ConsoleObjectStore
-from tests.support.iam_harness import IamHarness, Key, document_of
+from tests.support.services.console_objects import ConsoleObjectStore
+from tests.support.services.iam_harness import IamHarness, Key, document_of
 
 ENDPOINT = "http://localhost"
 BUCKETS = ("photos", "photos-private", "reports")

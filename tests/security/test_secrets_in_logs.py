@@ -15,8 +15,8 @@ from core.http.message import Request
 from core.observability.log import AccessLog, JsonFormatter
 from core.observability.redaction import redacted
 from core.sql.database import Database
-from tests.support.compute_harness import ComputeHarness
-from tests.support.cost_limit import CostLimit
+from tests.support.plugins.cost_limit import CostLimit
+from tests.support.services.compute_harness import ComputeHarness
 from tests.support.virtual_time import World, run
 
 SECRET = "Sesam-0pen_u"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS, ComputeHarness
+from tests.support.services.compute_harness import IMAGE, NETWORK, PROJECTS, ComputeHarness
 
 OWN, OTHER = PROJECTS["demo"], PROJECTS["other"]
 VICTIM = "11111111-2222-4333-8444-555555555555"

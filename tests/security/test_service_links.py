@@ -25,8 +25,8 @@ from core.rpc.link import FrameServer
 from core.rpc.service_client import ServiceLink
 from core.rpc.service_server import ServiceCalls, caller_of, request_of
 from tests.security.node_pair import Pair, running_noded
-from tests.support.compute_harness import ComputeHarness
-from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness, reply_of
+from tests.support.services.compute_harness import ComputeHarness
+from tests.support.services.identity_harness import ADMIN_PROJECT, IdentityHarness, reply_of
 
 SERVER = "44444444-0000-4000-8000-000000000001"
 

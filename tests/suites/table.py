@@ -11,11 +11,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 # Every cloud runs these packages, so they are inputs of every suite.
-COMMON = """core/ ringstack/cli/ ringstack/apid/ authd/ ringstack/noded/ ring/ objectd/ store/ proxy/
-    pyproject.toml requirements/runtime.txt requirements/dev.txt"""
+COMMON = """core/ authd/ ring/ objectd/ store/ proxy/ pyproject.toml requirements/ ringstack/apid/
+    ringstack/backup/ ringstack/baremetal_lab/ ringstack/cli/ ringstack/database_snapshot.py
+    ringstack/fsck/ ringstack/ha/ ringstack/image_builder/ ringstack/machine/ ringstack/noded/
+    ringstack/object_client/ ringstack/services/iam/ ringstack/settings/ ringstack/supervisor/
+    ringstack/upgrade/"""
 COMPUTE = "volume/ blockd/ imaged/ networkd/ computed/"
-SERVICES = f"""{COMPUTE} ringstack/services/load_balancer/ ringstack/services/key_manager/ ringstack/services/ec2/ ringstack/services/managed_guests/ ringstack/services/database/ ringstack/services/spark/ ringstack/services/baremetal/ ringstack/services/orchestration/
-    ringstack/services/telemetry/ ringstack/services/queues/"""
+SERVICES = f"{COMPUTE} ringstack/services/"
 GUIDES = "docs/guides/ docs/examples/ docs/operations/"
 FIGURES = "docs/reference/conformance"
 # The `cost` fixture gives a test a long variant.
@@ -47,7 +49,7 @@ SUITES = {
     ),
     "openstack-api": Suite(
         "The core OpenStack APIs pass Tempest",
-        "api/test_tempest*",
+        "api/tempest/*",
         f"{COMPUTE} {FIGURES}",
     ),
     "clients": Suite(
@@ -57,38 +59,35 @@ SUITES = {
     ),
     "queues": Suite(
         "SQS, SNS and Zaqar work with real clients and lose no message",
-        "api/test_sns* api/test_sqs* api/test_zaqar* system/test_queue_*",
+        "api/test_sns* api/test_sqs* api/test_zaqar* system/queues/*",
         f"ringstack/services/queues/ sim/ {FIGURES}",
     ),
     "orchestration": Suite(
         "Stacks, metrics, alarms and autoscaling pass their upstream tests",
-        """api/test_heat* api/test_orchestration* api/test_stack_* api/test_aodh* api/test_metric*
-        api/test_scaling*""",
+        "api/orchestration/* api/telemetry/test_aodh* api/telemetry/test_metric*",
         f"{SERVICES} {GUIDES} {FIGURES}",
     ),
     "servers": Suite(
         "Real guests boot, migrate, stay contained and serve behind load balancers",
-        """api/test_tempest_scenario* api/test_ec2* api/test_octavia* */test_load_balancer*
-        contract/test_migrator* security/test_guest_* system/test_cloud_image*
-        system/test_evacuation* system/test_hosts* system/test_instance_profile*
-        system/test_live_migration* system/test_metering* system/test_power_cut*
-        system/test_servers*""",
+        """api/tempest/test_tempest_scenario* api/test_ec2* api/test_octavia* */test_load_balancer*
+        contract/test_migrator* security/test_guest_* system/servers/*""",
         f"{SERVICES} sim/ {GUIDES} {FIGURES}",
     ),
     "databases": Suite(
         "Managed PostgreSQL, MariaDB and Spark work with the real engines",
-        """api/test_trove* api/test_database_* system/test_database_* system/test_engine_*
-        system/test_managed_guest* system/test_spark* unit/databased/* unit/sparkd/*""",
-        f"{COMPUTE} ringstack/services/managed_guests/ ringstack/services/database/ ringstack/services/spark/ ringstack/services/telemetry/ sim/ {GUIDES} {FIGURES}",
+        """api/test_trove* api/test_database_* system/databases/* unit/ringstack/services/database/*
+        unit/ringstack/services/spark/*""",
+        f"""{COMPUTE} ringstack/services/managed_guests/ ringstack/services/database/
+        ringstack/services/spark/ ringstack/services/telemetry/ sim/ {GUIDES} {FIGURES}""",
     ),
     "bare-metal": Suite(
         "Emulated machines are deployed and cleaned, also after faults",
-        "api/test_ironic* */test_baremetal_* system/test_deploy_ramdisk* unit/metald/*",
+        "api/test_ironic* api/test_baremetal_* */baremetal/*",
         f"{COMPUTE} ringstack/services/baremetal/ sim/ {GUIDES} {FIGURES}",
     ),
     "console": Suite(
         "The console's pages and forms work in real browsers",
-        "ringstack/dashboard/*",
+        "dashboard/*",
         f"{SERVICES} ringstack/dashboard/ {GUIDES}",
     ),
     "consistency": Suite(
@@ -118,7 +117,7 @@ SUITES = {
     ),
     "performance": Suite(
         "One project cannot stall another, and the benchmarks run",
-        "security/* system/test_idle_memory* system/test_queue_performance* unit/bench/*",
+        "security/* system/test_idle_memory* system/queues/test_queue_performance* unit/bench/*",
         f"{SERVICES} bench/",
         exclusive=True,
     ),

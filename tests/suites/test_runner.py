@@ -28,7 +28,9 @@ class Repository:
     def __init__(self, root: Path) -> None:
         self.root = root
         self.write(".gitignore", "build/\n__pycache__/\n")
-        self.write("pytest.ini", "[pytest]\nmarkers = long\naddopts = -p tests.support.long_plugin")
+        self.write(
+            "pytest.ini", "[pytest]\nmarkers = long\naddopts = -p tests.support.plugins.long_plugin"
+        )
         self.write_test(FIRST, "pass")
         self.write_test(SECOND, "pass")
         self.commit()

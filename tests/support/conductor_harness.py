@@ -33,8 +33,8 @@ from ringstack.services.baremetal.drivers.controller import Controller
 from ringstack.services.baremetal.migrations import SCHEMA
 from ringstack.services.baremetal.service import Service
 from ringstack.services.baremetal.tables import NodeRow
-from tests.support.compute_harness import Killed
-from tests.support.guest_harness import GuestHarness
+from tests.support.services.compute_harness import Killed
+from tests.support.services.guest_harness import GuestHarness
 
 MAC = "52:54:00:12:34:56"
 

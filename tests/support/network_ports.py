@@ -10,7 +10,7 @@ from core.api.context import RequestContext
 from core.auth.policy import Policy
 from core.sql.database import Connection
 from networkd.port_api import Binding, Port, PortAPI
-from tests.support.network_harness import PROJECTS, Item, NetworkHarness
+from tests.support.services.network_harness import PROJECTS, Item, NetworkHarness
 
 NO_RULES = Policy((), Path("none"))  # The calling service's policy, which has no effect here.
 ON_NODE1 = Binding("server-1", "compute:nova", "node1")

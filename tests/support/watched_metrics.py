@@ -13,8 +13,8 @@ from core.rpc.service_server import CALLER
 from core.sql import rows
 from ringstack.services.telemetry import tables
 from ringstack.services.telemetry.contract import Incoming
-from tests.support.alarm_definitions import METRIC
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.alarm_definitions import METRIC
+from tests.support.services.telemetry_harness import TelemetryHarness
 
 POLICY = {"archive_policy_name": "medium"}
 MINUTE_NS = 60 * 10**9

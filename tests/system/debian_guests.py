@@ -9,9 +9,10 @@ from typing import Any
 
 import openstack
 
-from tests.support import debian_image, tool_install
+from tests.support import tool_install
+from tests.support.images import debian_image
+from tests.support.labs.two_node_lab import until
 from tests.support.running_cloud import RunningCloud
-from tests.support.two_node_lab import until
 from tests.system.cloud_files import credentials
 
 TIMEOUT_S = 1200  # An emulated guest boots in a minute on an idle machine.

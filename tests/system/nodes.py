@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ringstack.noded.cluster_state.settings.state import read_state
 from tests.support import load_clock
-from tests.support.ha_lab import Machine
+from tests.support.labs.ha_lab import Machine
 from tests.support.running_cloud import BIN, RunningCloud
 
 PORTS = 8  # Consecutive ports for noded and its storage processes.

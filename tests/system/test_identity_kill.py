@@ -12,9 +12,9 @@ import pytest
 import requests
 
 from tests.support import load_clock
-from tests.support.cost_limit import CostLimit
+from tests.support.labs.two_node_lab import until
+from tests.support.plugins.cost_limit import CostLimit
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
-from tests.support.two_node_lab import until
 
 KILLS = 3
 WRITES_PER_KILL = 10

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.labs.two_node_lab import until
 from tests.support.running_cloud import RunningCloud
-from tests.support.two_node_lab import until
 
 PSS_BYTES_MAX = 350_000_000
 

@@ -15,9 +15,9 @@ from core.fault_injection import FAULTS_FILE
 from core.installation import Installation, api_url, object_url
 from ringstack.machine.self_signed import ensure_certificate
 from ringstack.noded.cluster_state.activation import activate
-from tests.support.ha_lab import HaLab
-from tests.support.postgres import PostgresServer
+from tests.support.labs.ha_lab import HaLab
 from tests.support.running_cloud import RunningCloud
+from tests.support.servers.postgres import PostgresServer
 from tests.system.guests import wait_until
 from tests.system.nodes import follows_the_database, free_ports, join
 

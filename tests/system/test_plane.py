@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.support.postgres import PostgresServer
+from tests.support.servers.postgres import PostgresServer
 
 MINUTES = os.environ.get("RINGSTACK_PLANE_MINUTES", "10")
 

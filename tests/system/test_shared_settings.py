@@ -13,8 +13,8 @@ import requests
 
 from core.errors import Unavailable
 from ringstack.noded.cluster_state.activation import activate
-from tests.support.ha_lab import Api, HaLab, Machine, until
-from tests.support.postgres import PostgresServer
+from tests.support.labs.ha_lab import Api, HaLab, Machine, until
+from tests.support.servers.postgres import PostgresServer
 from tests.system.nodes import follows_the_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

@@ -14,9 +14,9 @@ import pytest
 import requests
 
 from core.data_format import DATA_FORMAT
-from tests.support.postgres import PostgresServer
+from tests.support.labs.two_node_lab import until
 from tests.support.running_cloud import BIN, RunningCloud
-from tests.support.two_node_lab import until
+from tests.support.servers.postgres import PostgresServer
 from tests.system.cloud_files import file_contents
 
 pytestmark = pytest.mark.slow

@@ -17,10 +17,11 @@ from typing import Any
 import openstack
 import pytest
 
-from tests.support import load_clock, nbd_tools, postgres, tool_install
+from tests.support import load_clock, nbd_tools, tool_install
+from tests.support.labs.two_node_lab import until
 from tests.support.nbd_tools import nbdsh, run
 from tests.support.running_cloud import RunningCloud, differences, kill, wait_for_exit
-from tests.support.two_node_lab import until
+from tests.support.servers import postgres
 from tests.system.cloud_files import credentials
 
 pytestmark = [

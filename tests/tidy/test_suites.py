@@ -8,7 +8,7 @@ import pytest
 
 from tests.suites import page, records
 from tests.suites.table import COMMON, SUITES, files_of
-from tests.support.long_plugin import LONG_TESTS
+from tests.support.plugins.long_plugin import LONG_TESTS
 from tests.tidy.source import PACKAGES, ROOT
 
 

@@ -17,7 +17,12 @@ from core.rpc.service_server import read_response_body
 from ringstack.dashboard.app import Console
 from tests.dashboard.fields.forms import Form, Values
 from tests.dashboard.fields.samples import DIRECTORY, UPLOAD_NAME
-from tests.support.console_harness import ADDRESS, TOKEN_COOKIE, ConsoleHarness, ConsoleUser
+from tests.support.services.console_harness import (
+    ADDRESS,
+    TOKEN_COOKIE,
+    ConsoleHarness,
+    ConsoleUser,
+)
 
 ID = re.compile(r"[0-9a-f]{8}(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12}")
 TOKEN_HEADERS = {"x-auth-token", "x-subject-token"}

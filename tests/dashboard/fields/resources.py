@@ -18,8 +18,13 @@ from tests.dashboard.cloud_resources import TRANSITIONAL_STATUS
 from tests.dashboard.console_client import LoadedPage
 from tests.dashboard.data_resources import FakeEngines
 from tests.dashboard.fields.samples import TEMPLATE, UPLOAD_NAME
-from tests.support.compute_harness import LocalApi
-from tests.support.console_harness import POLL_INTERVAL_S, POLLS_MAX, ConsoleHarness, ConsoleUser
+from tests.support.services.compute_harness import LocalApi
+from tests.support.services.console_harness import (
+    POLL_INTERVAL_S,
+    POLLS_MAX,
+    ConsoleHarness,
+    ConsoleUser,
+)
 
 NETWORK, IDENTITY = "/network/v2.0", "/identity/v3"
 

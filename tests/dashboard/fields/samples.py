@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from ringstack.dashboard.pages.compute.server_request import NEW_KEY
 from tests.dashboard.api_setup import PUBLIC_KEY
-from tests.support.console_harness import PASSWORD
+from tests.support.services.console_harness import PASSWORD
 from tests.support.tls_certificates import self_signed
 
 

@@ -14,8 +14,8 @@ from tests.dashboard import browser
 from tests.dashboard.cloud_resources import CloudResources
 from tests.dashboard.console_client import ConsoleClient
 from tests.dashboard.page_checks import assert_resolves
-from tests.support.console_harness import check_page
 from tests.support.running_cloud import RunningCloud
+from tests.support.services.console_harness import check_page
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -8,7 +8,7 @@ import struct
 from imaged.formats import plain, qcow2, vdi, vhd, vhdx, vmdk
 from imaged.formats.detect import detect, rejection_reason
 from imaged.formats.finding import READ_BYTES_MAX, VIRTUAL_BYTES_MAX, Finding
-from tests.support import disk_images
+from tests.support.images import disk_images
 
 SEPARATOR = b"\xfe@"  # Precedes an extent's offset (3 bytes) and contents.
 FILE_BYTES = 256 << 10

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.databases import ALL
-from tests.support.identity_harness import IdentityHarness
-from tests.support.postgres import PostgresServer
+from tests.support.servers.postgres import PostgresServer
+from tests.support.services.identity_harness import IdentityHarness
 
 
 def database_url(request: pytest.FixtureRequest) -> str:

@@ -12,7 +12,7 @@ from authd.token.revocation_feed import RevocationFeed
 from core.auth.identity_client import IdentityLink
 from core.auth.keyring import Keyring
 from core.errors import Refused
-from tests.support.identity_harness import IdentityHarness
+from tests.support.services.identity_harness import IdentityHarness
 
 KEY = b"k" * 32
 PUSH_TIMEOUT_S = 30.0

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.identity_harness import IdentityHarness, Reply
+from tests.support.services.identity_harness import IdentityHarness, Reply
 
 PASSWORD = "a-password"
 

@@ -6,7 +6,7 @@ import base64
 
 from authd.login.totp import STEP_S, passcode
 from tests.support.databases import recorded_statements
-from tests.support.identity_harness import (
+from tests.support.services.identity_harness import (
     ADMIN_PASSWORD,
     ADMIN_PROJECT,
     DEMO_PASSWORD,

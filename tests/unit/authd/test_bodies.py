@@ -9,7 +9,7 @@ from msgspec import inspect
 
 from core.api.route import Route
 from tests.support.body_types import fields_of
-from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness
+from tests.support.services.identity_harness import ADMIN_PROJECT, IdentityHarness
 
 OVER_LONG = "x" * 5000
 # The required attributes that make a body valid apart from the one under test.

@@ -9,7 +9,7 @@ import pytest
 
 from authd.bootstrap import register_services, update_endpoint_address
 from core.service.context import CatalogEntry
-from tests.support.identity_harness import IdentityHarness, basic_catalog
+from tests.support.services.identity_harness import IdentityHarness, basic_catalog
 
 NUMBERS = itertools.count()
 

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from core.api.route import OWN, PUBLIC
-from tests.support.identity_harness import IdentityHarness
+from tests.support.services.identity_harness import IdentityHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-identity.md"
 ROW = re.compile(r"^\| `(?P<method>[A-Z]+) (?P<path>[^`]+)` \| (?P<rule>[^|]+) \|$", re.MULTILINE)

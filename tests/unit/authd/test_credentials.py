@@ -8,7 +8,7 @@ from typing import Any
 import sqlalchemy as sa
 
 from authd.credential import credentials
-from tests.support.identity_harness import IdentityHarness
+from tests.support.services.identity_harness import IdentityHarness
 
 
 def demo_ids(harness: IdentityHarness) -> tuple[str, str]:

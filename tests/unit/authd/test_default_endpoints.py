@@ -13,7 +13,7 @@ import pytest
 from authd.bootstrap import mark_default_endpoints
 from authd.default_endpoints import DEFAULT_URL, origins_for
 from core.installation import Config
-from tests.support.identity_harness import (
+from tests.support.services.identity_harness import (
     ADMIN_PROJECT,
     IdentityHarness,
     basic_catalog,

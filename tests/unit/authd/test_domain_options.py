@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.identity import domain_options
-from tests.support.identity_harness import IdentityHarness
+from tests.support.services.identity_harness import IdentityHarness
 
 CONFIG = {"identity": {"driver": "ldap"}, "ldap": {"url": "ldap://x", "user_tree_dn": "ou=Users"}}
 

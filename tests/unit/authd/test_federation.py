@@ -9,7 +9,7 @@ import pytest
 
 from authd.federation.users import authenticate
 from core.api.fault import Fault
-from tests.support.identity_harness import ADMIN_PASSWORD, IdentityHarness
+from tests.support.services.identity_harness import ADMIN_PASSWORD, IdentityHarness
 
 BASE = "/v3/OS-FEDERATION"
 RULES = [{"local": [{"user": {"name": "{0}"}}], "remote": [{"type": "sub"}]}]

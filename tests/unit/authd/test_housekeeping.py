@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from authd import purge, revocations
 from core.auth.identity_wire import REVOCATION_RETENTION_US
-from tests.support.identity_harness import DEMO_PASSWORD, IdentityHarness
+from tests.support.services.identity_harness import DEMO_PASSWORD, IdentityHarness
 
 
 def test_revocations_are_purged_after_their_tokens_expire(private_harness: IdentityHarness) -> None:

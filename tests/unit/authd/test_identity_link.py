@@ -16,8 +16,8 @@ from core.auth.keyring import Keyring
 from core.auth.revocation import CREDENTIAL, USER
 from core.errors import Refused, Unavailable
 from core.sql.connection import database_unavailable
-from tests.support.cost_limit import CostLimit
-from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness
+from tests.support.plugins.cost_limit import CostLimit
+from tests.support.services.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness
 from tests.unit.authd.feed_harness import PUSH_TIMEOUT_S, FeedHarness, connected_feed
 
 ROOT_ACCESS_KEY = "ROOT" * 5

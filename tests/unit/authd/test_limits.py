@@ -11,7 +11,7 @@ import pytest
 from authd.resource import limit_models
 from core.api.fault import Fault
 from core.settings.identity import IdentitySettings
-from tests.support.identity_harness import IdentityHarness, Reply
+from tests.support.services.identity_harness import IdentityHarness, Reply
 
 
 def service_id(harness: IdentityHarness) -> str:

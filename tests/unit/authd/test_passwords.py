@@ -12,7 +12,12 @@ import pytest
 from authd.identity import users
 from core.auth.service_token import MACHINE_ID, ServiceIdentity, on_behalf
 from core.settings.identity import IdentitySettings
-from tests.support.identity_harness import ADMIN_PROJECT, ANY_PASSWORD, IdentityHarness, Reply
+from tests.support.services.identity_harness import (
+    ADMIN_PROJECT,
+    ANY_PASSWORD,
+    IdentityHarness,
+    Reply,
+)
 
 DAY_S = 86_400
 HarnessFactory = Callable[..., IdentityHarness]

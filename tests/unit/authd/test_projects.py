@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.identity_harness import IdentityHarness
+from tests.support.services.identity_harness import IdentityHarness
 
 
 def test_project_crud(harness: IdentityHarness) -> None:

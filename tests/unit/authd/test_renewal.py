@@ -14,7 +14,7 @@ from core.auth.identity_wire import REVOCATION_RETENTION_US
 from core.auth.renewal_key import HEADER, LIFETIME_US
 from core.auth.revocation import CHAIN
 from core.auth.token import decrypt_identity
-from tests.support.identity_harness import IdentityHarness, Reply
+from tests.support.services.identity_harness import IdentityHarness, Reply
 
 TOKENS = "/v3/auth/tokens"
 MFA = {"multi_factor_auth_enabled": True, "multi_factor_auth_rules": [["password", "totp"]]}

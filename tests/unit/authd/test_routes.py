@@ -6,7 +6,7 @@ import pytest
 
 from authd.rules import RULES
 from core.api.route import OWN, PUBLIC
-from tests.support.identity_harness import IdentityHarness
+from tests.support.services.identity_harness import IdentityHarness
 
 # Operations that need no token: discovery, login, and changing a password with the old one.
 PUBLIC_ROUTES = {

@@ -15,7 +15,7 @@ from core.auth.authenticator import Authenticator
 from core.auth.issuer import Issuer
 from core.auth.key_scope import STACK_USER_DOMAIN_ID
 from proxy.authenticator import RpcAuthenticator
-from tests.support.identity_harness import IdentityHarness
+from tests.support.services.identity_harness import IdentityHarness
 
 PASSWORD = "rsw1.password"
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from authd.resource import tags
 from tests.support.databases import recorded_statements
-from tests.support.identity_harness import IdentityHarness
+from tests.support.services.identity_harness import IdentityHarness
 
 
 def test_tags_can_be_changed_individually_or_together(harness: IdentityHarness) -> None:

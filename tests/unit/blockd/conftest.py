@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.block_harness import BlockStorageHarness
 from tests.support.databases import DEFAULT_BACKENDS
+from tests.support.services.block_harness import BlockStorageHarness
 
 
 @pytest.fixture(params=DEFAULT_BACKENDS)

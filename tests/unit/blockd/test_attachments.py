@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.block_harness import BlockStorageHarness
+from tests.support.services.block_harness import BlockStorageHarness
 from tests.unit.blockd.volume_requests import INSTANCE, attach, status
 
 CONNECTOR = {"host": "compute1", "mountpoint": "/dev/vdb"}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.block_harness import PROJECTS, BlockStorageHarness
+from tests.support.services.block_harness import PROJECTS, BlockStorageHarness
 
 
 def test_services_can_be_listed_disabled_and_enabled(harness: BlockStorageHarness) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from blockd.db import backups, job_queue
 from core.sql import rows
-from tests.support.block_harness import BlockStorageHarness
+from tests.support.services.block_harness import BlockStorageHarness
 
 CHUNK = 4 << 20
 

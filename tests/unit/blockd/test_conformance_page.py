@@ -8,7 +8,7 @@ from pathlib import Path
 from core.api.action import Action, Actions
 from core.api.microversion import version_text
 from core.api.route import OWN, PUBLIC, Route
-from tests.support.block_harness import BlockStorageHarness
+from tests.support.services.block_harness import BlockStorageHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-block.md"
 ROW = re.compile(

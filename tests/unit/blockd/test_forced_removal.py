@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from blockd.db import snapshots
 from core.sql import rows
-from tests.support.block_harness import BlockStorageHarness
+from tests.support.services.block_harness import BlockStorageHarness
 
 UNMANAGE = {"os-unmanage": None}
 

@@ -10,7 +10,7 @@ import pytest
 from blockd.operations.create_volume import root_snapshot
 from core.errors import NotFound
 from imaged.image_api import Image
-from tests.support.block_harness import BlockStorageHarness
+from tests.support.services.block_harness import BlockStorageHarness
 
 GIB = 1 << 30
 IMAGE_DATA = b"bootable"

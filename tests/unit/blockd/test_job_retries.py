@@ -15,7 +15,7 @@ from blockd.worker import create_worker
 from core.errors import NotFound
 from core.json_types import JsonObject
 from core.sql import rows
-from tests.support.block_harness import BlockStorageHarness
+from tests.support.services.block_harness import BlockStorageHarness
 from volume.contract import Disk
 
 

@@ -17,7 +17,7 @@ from blockd.worker import create_worker
 from core.errors import NotFound, Unavailable
 from core.sql import rows
 from sim.block.crash_store import CrashObjects
-from tests.support.block_harness import BlockStorageHarness
+from tests.support.services.block_harness import BlockStorageHarness
 from volume.context import create_context
 from volume.contract import BLOCK_STORAGE
 from volume.keys import MemoryKeys

@@ -8,8 +8,8 @@ import json
 import pytest
 
 from core.http.server import Request
-from tests.support.block_harness import PROJECTS, BlockStorageHarness
-from tests.support.identity_harness import reply_of
+from tests.support.services.block_harness import PROJECTS, BlockStorageHarness
+from tests.support.services.identity_harness import reply_of
 
 DEMO_QUOTA_PATH = f"/os-quota-sets/{PROJECTS['demo']}"
 

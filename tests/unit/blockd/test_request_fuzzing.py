@@ -9,8 +9,8 @@ import pytest
 
 from core.api.action import Actions
 from core.api.route import Route
-from tests.support.block_harness import BlockStorageHarness
 from tests.support.body_types import random_body as shaped_body
+from tests.support.services.block_harness import BlockStorageHarness
 
 REQUESTS = 1500
 VALUES: list[Any] = [

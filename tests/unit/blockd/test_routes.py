@@ -6,7 +6,7 @@ import pytest
 
 from blockd.rules import RULES
 from core.api.route import OWN, PUBLIC
-from tests.support.block_harness import BlockStorageHarness
+from tests.support.services.block_harness import BlockStorageHarness
 
 # Discovery needs no token.
 PUBLIC_ROUTES = {("GET", "/"), ("GET", "/v3")}

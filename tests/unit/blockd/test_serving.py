@@ -16,7 +16,7 @@ from core.errors import NotFound, Unavailable
 from core.real import RealEnv
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer
-from tests.support.block_harness import BlockStorageHarness
+from tests.support.services.block_harness import BlockStorageHarness
 from tests.unit.blockd.volume_requests import attach, create_group, status
 from volume.contract import Fenced, VolumeInfo
 

@@ -7,7 +7,7 @@ import sqlalchemy as sa
 
 from blockd.db import job_queue
 from core.sql import rows
-from tests.support.block_harness import PROJECTS, BlockStorageHarness
+from tests.support.services.block_harness import PROJECTS, BlockStorageHarness
 
 
 def create_type(harness: BlockStorageHarness, name: str, **more: object) -> str:

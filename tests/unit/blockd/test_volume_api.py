@@ -21,7 +21,7 @@ from core.errors import NotFound, Refused, Unavailable
 from core.fair_lock import REQUESTER
 from core.sql import rows
 from core.sql.database import Connection
-from tests.support.block_harness import PROJECTS, BlockStorageHarness
+from tests.support.services.block_harness import PROJECTS, BlockStorageHarness
 
 SERVERS = ("aaaaaaaa-0000-4000-8000-000000000001", "aaaaaaaa-0000-4000-8000-000000000002")
 SMALL_VOLUME = VolumeRequest("made", 1)

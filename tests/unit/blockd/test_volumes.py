@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from core.timestamps import format_naive
-from tests.support.block_harness import PROJECTS, BlockStorageHarness
+from tests.support.services.block_harness import PROJECTS, BlockStorageHarness
 
 GIB = 1 << 30
 

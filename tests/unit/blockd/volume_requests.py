@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.block_harness import BlockStorageHarness
+from tests.support.services.block_harness import BlockStorageHarness
 
 INSTANCE = "11111111-1111-4111-8111-111111111111"
 

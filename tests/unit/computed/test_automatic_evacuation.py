@@ -11,8 +11,8 @@ from core.observability.audit import AUDIT
 from core.settings.compute import ComputeSettings
 from core.settings.log import LogSettings
 from sim.plane.remote import FakeCluster
-from tests.support.compute_harness import PROJECTS, ComputeHarness
-from tests.support.migration_harness import MigrationHarness
+from tests.support.services.compute_harness import PROJECTS, ComputeHarness
+from tests.support.services.migration_harness import MigrationHarness
 
 HOST = "OS-EXT-SRV-ATTR:host"
 STEP_S = 10

@@ -19,7 +19,7 @@ from computed.console_proxy import CONNECTIONS_PER_TOKEN_MAX, ConsoleProxy, read
 from core.api.server import ApiServer
 from core.auth.revocation import GRANT, Revocation, RevocationList
 from core.errors import NotFound
-from tests.support.compute_harness import PROJECTS, ComputeHarness
+from tests.support.services.compute_harness import PROJECTS, ComputeHarness
 
 
 class ConsoleProxyHarness:

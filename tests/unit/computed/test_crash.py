@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support.compute_harness import ComputeHarness
+from tests.support.services.compute_harness import ComputeHarness
 from tests.unit.computed.crashes import crash_at_each_step
 
 Begin = Callable[[ComputeHarness, str], None]

@@ -8,7 +8,7 @@ import pytest
 
 from computed.db import servers
 from core.sql import rows
-from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
+from tests.support.services.compute_harness import IMAGE, NETWORK, ComputeHarness
 
 NEUTRON: dict[str, Any] = {"prefix": "/network/v2.0"}
 

@@ -11,7 +11,7 @@ from computed.db import hosts
 from computed.hostsync import desired_state, sent_state
 from computed.tables import metadata
 from core.sql import rows
-from tests.support.compute_harness import ComputeHarness
+from tests.support.services.compute_harness import ComputeHarness
 
 
 def back_up_database(harness: ComputeHarness) -> dict[str, list[dict[str, Any]]]:

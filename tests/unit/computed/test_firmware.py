@@ -13,8 +13,8 @@ from computed.db import servers
 from core.rpc import service_wire as wire
 from core.rpc.service_server import request_of
 from core.sql import rows
-from tests.support.compute_harness import ComputeHarness
-from tests.support.identity_harness import reply_of
+from tests.support.services.compute_harness import ComputeHarness
+from tests.support.services.identity_harness import reply_of
 
 UEFI = "11111111-0000-4000-8000-000000000002"
 VARIABLES = b"Boot0001: debian" + b"\xff" * 500_000

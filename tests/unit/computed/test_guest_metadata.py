@@ -13,7 +13,7 @@ from computed.agent.domain_xml import disk_element
 from computed.contract import Domain
 from computed.db import servers
 from core.sql import rows
-from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
+from tests.support.services.compute_harness import IMAGE, NETWORK, ComputeHarness
 
 USER_DATA = b"#cloud-config\n" + b"# padding\n" * 1000
 

@@ -13,7 +13,7 @@ from computed.agent.fake_hypervisor import FakeGuest, FakeHypervisor
 from computed.agent.loop import BOOT_S, RESTART_BACKOFF_S, CommandLog
 from computed.contract import CRASHED, PAUSED, RUNNING, STOPPED, Capacity, Domain
 from core.errors import Unavailable
-from tests.support.agent_harness import AgentHarness
+from tests.support.services.agent_harness import AgentHarness
 from tests.support.virtual_time import World, run
 
 CAPACITY = Capacity(8, 8192, 100, "QEMU", 7002000, "h1")

@@ -8,7 +8,7 @@ import sqlalchemy as sa
 from computed import purge
 from computed.db import migration_records, servers
 from core.sql import rows
-from tests.support.compute_harness import ComputeHarness
+from tests.support.services.compute_harness import ComputeHarness
 
 
 def test_history_is_bounded(harness: ComputeHarness, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,8 +18,8 @@ from computed.db import live_migrations, migration_records
 from computed.hostsync.desired_state import prepare_to_send
 from core.errors import Unavailable
 from networkd.db import ports
-from tests.support.compute_harness import PROJECTS, ComputeHarness
-from tests.support.migration_harness import MigrationHarness
+from tests.support.services.compute_harness import PROJECTS, ComputeHarness
+from tests.support.services.migration_harness import MigrationHarness
 
 SOURCE_STEPS = ("connect", "paused", "received", "sent", "hand over")
 TARGET_STEPS = ("accept", "activate", "activated")

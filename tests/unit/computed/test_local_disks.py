@@ -13,7 +13,7 @@ from computed.db import servers
 from core.errors import Refused
 from ringstack.machine.privileges import find_system_tools
 from tests.support import nbd_tools
-from tests.support.compute_harness import IMAGE, ComputeHarness
+from tests.support.services.compute_harness import IMAGE, ComputeHarness
 
 MIB = 1 << 20
 

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from computed.placement.candidates import ProviderSummary, RequestGroup, find_candidates
 from computed.scheduler import filters
 from computed.scheduler.filters import HostView, Inventory, RequestSpec
-from tests.support.compute_harness import ComputeHarness
-from tests.support.identity_harness import Reply
+from tests.support.services.compute_harness import ComputeHarness
+from tests.support.services.identity_harness import Reply
 
 OTHER_IMAGE = "11111111-0000-4000-8000-000000000002"
 CONSUMER = "88888888-0000-4000-8000-000000000001"

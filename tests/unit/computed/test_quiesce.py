@@ -8,7 +8,7 @@ import pytest
 
 from computed.agent.fake_hypervisor import FakeHypervisor
 from core.errors import Refused, Unavailable
-from tests.support.compute_harness import ComputeHarness
+from tests.support.services.compute_harness import ComputeHarness
 
 WITH_GUEST_AGENT = {"hw_qemu_guest_agent": "yes"}
 QUIESCE_REQUIRED = {**WITH_GUEST_AGENT, "os_require_quiesce": "yes"}

@@ -23,8 +23,8 @@ from core.errors import Unavailable
 from core.http.server import Request
 from core.sql import rows
 from core.sql.database import Connection
-from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
-from tests.support.identity_harness import Reply, reply_of
+from tests.support.services.compute_harness import IMAGE, NETWORK, ComputeHarness
+from tests.support.services.identity_harness import Reply, reply_of
 
 
 def machine_of(harness: ComputeHarness, server_id: str) -> FakeGuest:

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 
 from computed.api.regex_filter import Pattern
 from core.api.fault import Fault
-from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
+from tests.support.services.compute_harness import IMAGE, NETWORK, ComputeHarness
 
 
 def create_body(**attributes: Any) -> dict[str, Any]:

@@ -12,7 +12,7 @@ from computed.states import ACTIONS, STATUSES, render_transitions
 from core.api.action import Action, Actions
 from core.api.microversion import version_text
 from core.api.route import OWN, PUBLIC, Route
-from tests.support.compute_harness import ComputeHarness
+from tests.support.services.compute_harness import ComputeHarness
 
 DOCS = Path(__file__).parents[3] / "docs"
 PUBLIC_ROUTES = {("GET", "/"), ("GET", "/v2.1")}

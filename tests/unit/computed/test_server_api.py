@@ -20,7 +20,7 @@ from core.auth.identity import Identity
 from core.auth.policy import Policy
 from core.errors import Conflict, Forbidden, NotFound, OverQuota, Refused
 from core.sql.database import Connection
-from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS, ComputeHarness
+from tests.support.services.compute_harness import IMAGE, NETWORK, PROJECTS, ComputeHarness
 
 
 class Client:

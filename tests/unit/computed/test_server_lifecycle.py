@@ -9,7 +9,7 @@ import pytest
 from computed.db import servers
 from computed.states import status_of
 from core.errors import Refused
-from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
+from tests.support.services.compute_harness import IMAGE, NETWORK, ComputeHarness
 
 
 def power_states(harness: ComputeHarness) -> dict[str, str]:

@@ -13,7 +13,7 @@ from computed.agent.fake_hypervisor import FakeGuest
 from computed.db import servers
 from core.sql import rows
 from core.sql.database import Connection
-from tests.support.compute_harness import IMAGE, ComputeHarness
+from tests.support.services.compute_harness import IMAGE, ComputeHarness
 from tests.unit.computed.crashes import crash_at_each_step
 
 OTHER_IMAGE = "11111111-0000-4000-8000-000000000002"

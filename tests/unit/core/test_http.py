@@ -13,7 +13,7 @@ import pytest
 from core import limits
 from core.errors import Conflict
 from core.http.server import BodyTruncated, Request, Response
-from tests.support.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
+from tests.support.servers.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
 from tests.unit.core.http_exchange import read_response, run
 
 

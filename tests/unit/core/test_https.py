@@ -17,7 +17,7 @@ from core.http.server import Request, Response
 from core.http.server_certificate import ServerCertificate
 from core.http.tls_transport import EMPTY_RECORDS_MAX, PIECE_BYTES, TlsTransport
 from ringstack.machine.listener import listener_at
-from tests.support.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
+from tests.support.servers.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
 from tests.unit.core.certificates import NOW, create_certificate
 from tests.unit.core.http_exchange import read_response, run
 

@@ -20,7 +20,7 @@ from core.sql import rows, sqlite
 from core.sql.database import Connection, Database
 from core.sql.table import Id, define_table
 from tests.support.databases import FakeClockDatabase, open_database
-from tests.support.identity_harness import FakeClockEnv
+from tests.support.services.identity_harness import FakeClockEnv
 
 METADATA = sa.MetaData()
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.databases import DEFAULT_BACKENDS
-from tests.support.image_harness import ImageHarness
+from tests.support.services.image_harness import ImageHarness
 
 
 @pytest.fixture(params=DEFAULT_BACKENDS)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support import disk_images
+from tests.support.images import disk_images
 
 MIB = disk_images.MIB
 MALICIOUS_IMAGES = {

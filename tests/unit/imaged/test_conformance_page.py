@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from core.api.route import OWN, PUBLIC
-from tests.support.image_harness import ImageHarness
+from tests.support.services.image_harness import ImageHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-image.md"
 ROW = re.compile(r"^\| `(?P<method>[A-Z]+) (?P<path>[^`]+)` \| (?P<rule>[^|]+) \|$", re.MULTILINE)

@@ -12,7 +12,7 @@ from core.http.message import Body, BodyTruncated
 from core.http.server import Request
 from imaged.db import images
 from imaged.job_queue import JOBS
-from tests.support.image_harness import MIB, OCTETS, ImageHarness
+from tests.support.services.image_harness import MIB, OCTETS, ImageHarness
 
 
 def patterned_data(size: int, seed: int = 7) -> bytes:

@@ -8,7 +8,7 @@ import pytest
 
 from imaged.formats.detect import boot_source_format, detect, rejection_reason
 from imaged.formats.finding import Finding, run
-from tests.support import disk_images
+from tests.support.images import disk_images
 from tests.unit.imaged.malicious_images import MALICIOUS_IMAGES, MIB
 
 

@@ -16,7 +16,7 @@ from imaged.db import images
 from imaged.image_api import ImageAPI, Location
 from imaged.job_queue import JOBS
 from imaged.worker import CONCURRENT_JOBS
-from tests.support.image_harness import MIB, PROJECTS, ImageHarness
+from tests.support.services.image_harness import MIB, PROJECTS, ImageHarness
 
 RAW_IMAGE = {"name": "made", "disk_format": "raw", "container_format": "bare"}
 

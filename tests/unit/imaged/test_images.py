@@ -6,7 +6,7 @@ import uuid
 
 import pytest
 
-from tests.support.image_harness import OCTETS, PROJECTS, ImageHarness
+from tests.support.services.image_harness import OCTETS, PROJECTS, ImageHarness
 
 UNKNOWN_ID = "00000000-0000-4000-8000-000000000000"
 

@@ -12,9 +12,9 @@ from core.http.download import Download
 from core.json_types import JsonObject
 from imaged.db import images
 from imaged.ingest.importer import with_progress
-from tests.support import disk_images
-from tests.support.image_harness import MIB, OCTETS, PROJECTS, ImageHarness
-from tests.support.web_server import WebServer
+from tests.support.images import disk_images
+from tests.support.servers.web_server import WebServer
+from tests.support.services.image_harness import MIB, OCTETS, PROJECTS, ImageHarness
 
 
 @pytest.fixture

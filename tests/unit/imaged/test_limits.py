@@ -7,7 +7,7 @@ import pytest
 from core.api.fault import Fault
 from core.sql.quota import check_limits
 from imaged import limits, quota
-from tests.support.image_harness import PROJECTS, ImageHarness
+from tests.support.services.image_harness import PROJECTS, ImageHarness
 
 
 def test_project_limits_override_the_defaults(harness: ImageHarness) -> None:

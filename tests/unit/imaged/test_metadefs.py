@@ -7,7 +7,7 @@ import pytest
 from core.api.validation import validate
 from imaged.metadefs.bodies import NamespaceBody
 from imaged.metadefs.defaults import NAMESPACES, load
-from tests.support.image_harness import ImageHarness
+from tests.support.services.image_harness import ImageHarness
 
 NAMESPACES_PATH = "/v2/metadefs/namespaces"
 CPU = {"title": "CPU", "type": "integer", "minimum": 1}

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.network_harness import NetworkHarness
+from tests.support.services.network_harness import NetworkHarness
 
 
 @pytest.fixture

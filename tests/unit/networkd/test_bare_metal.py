@@ -19,8 +19,8 @@ from networkd.plan.host_config import HostConfig
 from networkd.plan.metadata_ports import MetadataPorts
 from networkd.plan.names import bridge_veth
 from networkd.plan.state import plan
-from tests.support.network_harness import NetworkHarness
 from tests.support.network_ports import in_transaction
+from tests.support.services.network_harness import NetworkHarness
 
 MAC = "52:54:00:77:00:01"
 FLAT: dict[str, Any] = {"provider:network_type": "flat", "provider:physical_network": "metal"}

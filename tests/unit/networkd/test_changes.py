@@ -14,8 +14,8 @@ from core.sql.database import Database
 from networkd.hostsync import hosts
 from networkd.hostsync.hosts import HostSnapshot
 from networkd.service import Service
-from tests.support.network_harness import NetworkHarness
-from tests.support.postgres import PostgresServer
+from tests.support.servers.postgres import PostgresServer
+from tests.support.services.network_harness import NetworkHarness
 
 HOSTS = ("node1", "node2", "node3")
 

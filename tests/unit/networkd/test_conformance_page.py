@@ -7,7 +7,7 @@ from pathlib import Path
 
 from core.api.route import OWN, PUBLIC
 from networkd.api.extensions import EXTENSIONS
-from tests.support.network_harness import NetworkHarness
+from tests.support.services.network_harness import NetworkHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-network.md"
 ROW = re.compile(r"^\| `(?P<operation>[A-Z]+ /[^`]*)` \| (?P<rule>[^|]+) \|$", re.MULTILINE)

@@ -21,8 +21,8 @@ from networkd.plan.host_config import HostConfig
 from networkd.plan.state import plan
 from networkd.tables import host as tables
 from networkd.tables import metadata
-from tests.support.network_harness import Item, NetworkHarness
 from tests.support.network_ports import in_transaction
+from tests.support.services.network_harness import Item, NetworkHarness
 
 HOST_CONFIG = HostConfig("rs-00000000", tunnel_address="192.0.2.1")
 

@@ -11,7 +11,7 @@ from networkd import purge
 from networkd.contract import HostState
 from networkd.plan.dhcp import LEASE_S
 from networkd.port_migration import PortMigration
-from tests.support.network_harness import Item, NetworkHarness
+from tests.support.services.network_harness import Item, NetworkHarness
 
 
 def bind(harness: NetworkHarness, port: Item, host: str) -> Item:

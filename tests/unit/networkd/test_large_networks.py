@@ -18,10 +18,10 @@ from networkd.db.ports import PortRequest
 from networkd.ipam.addresses import AddressSpace, FixedIp
 from networkd.ipam.allocation import free_in
 from networkd.port_api import Binding
-from tests.support.cost_limit import CostLimit
 from tests.support.databases import recorded_statements
-from tests.support.network_harness import PROJECTS, Item, NetworkHarness
 from tests.support.network_ports import PortAction, in_transaction
+from tests.support.plugins.cost_limit import CostLimit
+from tests.support.services.network_harness import PROJECTS, Item, NetworkHarness
 
 HOSTS, PORTS = 100, 10_000
 BASE = ipaddress.IPv4Address("10.9.0.2")

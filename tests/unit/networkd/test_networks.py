@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.network_harness import NetworkHarness
+from tests.support.services.network_harness import NetworkHarness
 
 TYPE, PHYSICAL = "provider:network_type", "provider:physical_network"
 SEGMENTATION_ID = "provider:segmentation_id"

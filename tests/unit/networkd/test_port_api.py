@@ -15,8 +15,8 @@ from core.errors import Conflict, NotFound, Refused
 from core.sql.callbacks import Event
 from core.sql.database import Connection
 from networkd.port_api import Binding, PortAPI
-from tests.support.network_harness import PROJECTS, NetworkHarness
 from tests.support.network_ports import ON_NODE1, create_port, in_transaction
+from tests.support.services.network_harness import PROJECTS, NetworkHarness
 
 ON_NODE2 = Binding("server-1", "compute:nova", "node2")
 OTHER_SERVER = Binding("server-2", "compute:nova", "node1")

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.network_harness import NetworkHarness
+from tests.support.services.network_harness import NetworkHarness
 
 
 def error_of(reply: Any) -> str:

@@ -9,7 +9,7 @@ from networkd import security
 from networkd.contract import Rule
 from networkd.plan import groups
 from networkd.protocols import NUMBERS
-from tests.support.network_harness import NetworkHarness
+from tests.support.services.network_harness import NetworkHarness
 
 
 @pytest.mark.parametrize("version", [4, 6])

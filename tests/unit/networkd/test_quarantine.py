@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from networkd.port_api import Binding
-from tests.support.network_harness import Item, NetworkHarness
 from tests.support.network_ports import create_port, in_transaction
+from tests.support.services.network_harness import Item, NetworkHarness
 
 
 def address_of(port: Item) -> str:

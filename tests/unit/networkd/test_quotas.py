@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from networkd.db.quotas import DEFAULTS
-from tests.support.network_harness import NetworkHarness
+from tests.support.services.network_harness import NetworkHarness
 
 PROJECT_ID = "d" * 32
 

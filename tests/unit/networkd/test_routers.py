@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.network_harness import Item, NetworkHarness
+from tests.support.services.network_harness import Item, NetworkHarness
 
 
 def error_of(reply: Any) -> str:

@@ -7,7 +7,7 @@ import pytest
 from core.api.route import OWN, PUBLIC
 from networkd.api.extensions import EXTENSIONS
 from networkd.rules import RULES
-from tests.support.network_harness import NetworkHarness
+from tests.support.services.network_harness import NetworkHarness
 
 PUBLIC_ROUTES = {("GET", "/")}  # Discovery needs no token.
 

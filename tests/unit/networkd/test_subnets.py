@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.network_harness import NetworkHarness
+from tests.support.services.network_harness import NetworkHarness
 
 
 def create_subnet_error(harness: NetworkHarness, **attributes: Any) -> str:

@@ -31,8 +31,8 @@ from store.changes.backlog import RETRY_MAX_US
 from store.history.versions import ATTRIBUTE as VERSIONING
 from store.history.versions import ENABLED
 from store.record import Draft
-from tests.support.internal_queues import REGION, InternalQueues
-from tests.support.queue_engine import create_queue
+from tests.support.queues.internal_queues import REGION, InternalQueues
+from tests.support.queues.queue_engine import create_queue
 from tests.unit.proxy.callers import NUMBERS, OWNER_ACCOUNT
 from tests.unit.proxy.harness import Harness, Reply, allow, object_name, policy_document
 from tests.unit.proxy.mutation_setup import prepare

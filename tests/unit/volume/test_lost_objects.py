@@ -11,7 +11,7 @@ from core.errors import Corrupt, NotFound, Unavailable, UnknownOutcome
 from sim.block.crash_store import StoredObject
 from store import shared_log
 from tests.support.failing import failing
-from tests.support.queue_engine import QueueRing
+from tests.support.queues.queue_engine import QueueRing
 from tests.support.virtual_time import World, run
 from tests.unit.volume.faulty_store import B, FaultyObjects, run_on_faulty_store
 from volume import keys, read_view

@@ -12,8 +12,8 @@ import pytest
 from computed.agent.loop import HEARTBEAT_S, OBSERVE_DELAY_S_MAX, CommandLog
 from computed.contract import RUNNING, STOPPED
 from core.errors import Unavailable
-from tests.support.agent_harness import AgentHarness
-from tests.support.compute_harness import IMAGE
+from tests.support.services.agent_harness import AgentHarness
+from tests.support.services.compute_harness import IMAGE
 
 
 @pytest.fixture

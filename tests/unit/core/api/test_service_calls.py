@@ -16,7 +16,7 @@ from core.auth.service_token import PROJECT_ID, ServiceIdentity
 from core.errors import Unavailable
 from core.http.client import Client, Reply
 from core.http.server import HttpServer, Request, Response
-from tests.support.identity_harness import FakeClockEnv
+from tests.support.services.identity_harness import FakeClockEnv
 
 
 def test_service_token_verifies_and_is_renewed(tmp_path: Path) -> None:

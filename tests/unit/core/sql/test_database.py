@@ -19,7 +19,7 @@ from core.sql.schema_upgrade import migrate
 from sim.block.crash import in_virtual_time
 from sim.env import SimEnv
 from tests.support.databases import open_database
-from tests.support.postgres import PostgresServer
+from tests.support.servers.postgres import PostgresServer
 
 METADATA = sa.MetaData()
 PAIRS = sa.Table("pairs", METADATA, sa.Column("id", sa.String(8), primary_key=True))

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.compute_harness import ComputeHarness
+from tests.support.services.compute_harness import ComputeHarness
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])

@@ -20,7 +20,7 @@ from core.sql.database import Connection
 from ringstack.apid.check.checker import Checker
 from ringstack.apid.check.messages import RepairRequest, RepairResult
 from ringstack.apid.check.repair import Services
-from tests.support.compute_harness import IMAGE, ComputeHarness
+from tests.support.services.compute_harness import IMAGE, ComputeHarness
 from volume.contract import BLOCK_STORAGE, IMAGES
 
 GIB = 1 << 30

@@ -12,8 +12,8 @@ from computed.db import hosts
 from core.errors import Conflict
 from core.sql import rows
 from ringstack.apid import rename_host
-from tests.support.block_harness import BlockStorageHarness
-from tests.support.compute_harness import ComputeHarness
+from tests.support.services.block_harness import BlockStorageHarness
+from tests.support.services.compute_harness import ComputeHarness
 
 # Historical records, which keep the old name.
 HISTORY_TABLES = {"compute_console", "compute_scheduling_result"}

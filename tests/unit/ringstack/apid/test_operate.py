@@ -25,9 +25,9 @@ from ringstack.cli.cluster.rebalance import describe
 from store.rebalance.measure import PlacementState
 from store.record import ObjectName
 from store.repair.plan import DeviceSummary
-from tests.support.compute_harness import ComputeHarness
 from tests.support.local_cluster import ring_of, wait_for_replies
-from tests.support.operate_harness import ACCOUNT, OperateHarness
+from tests.support.services.compute_harness import ComputeHarness
+from tests.support.services.operate_harness import ACCOUNT, OperateHarness
 from tests.support.virtual_time import World, run
 from tests.unit.store.repair.replicas import draft, pieces
 

@@ -14,7 +14,7 @@ from ringstack.apid.disable import disable_services
 from ringstack.apid.operate.slow_requests import OPERATION_LABELS
 from ringstack.apid.services import SERVICES, ServiceEntry, enabled_services
 from ringstack.services.telemetry import wire as meter_wire
-from tests.support.compute_harness import ComputeHarness
+from tests.support.services.compute_harness import ComputeHarness
 
 ENTRIES = {entry.name: entry for entry in SERVICES}
 

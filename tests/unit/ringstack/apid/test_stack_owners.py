@@ -12,7 +12,7 @@ from authd.assignment.owners import roles_of
 from authd.identity_api import IdentityAPI
 from core.auth.authenticator import Authenticator
 from proxy.caller import caller_of
-from tests.support.identity_harness import IdentityHarness
+from tests.support.services.identity_harness import IdentityHarness
 
 
 @pytest.fixture

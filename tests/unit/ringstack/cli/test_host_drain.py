@@ -17,8 +17,8 @@ from core.rpc.service_server import request_of
 from networkd.port_migration import PortMigration
 from ringstack.cli.api_client import OpenStack
 from ringstack.cli.cluster.host_drain import Drain, DrainOptions, Outcome, find_host, undrain_host
-from tests.support.compute_harness import NETWORK, ComputeHarness
-from tests.support.identity_harness import reply_of
+from tests.support.services.compute_harness import NETWORK, ComputeHarness
+from tests.support.services.identity_harness import reply_of
 
 HOST = "OS-EXT-SRV-ATTR:host"
 

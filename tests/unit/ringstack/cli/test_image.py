@@ -22,8 +22,8 @@ from imaged.simplestreams import (
     root_of,
 )
 from ringstack.cli.services.image import format_of, parse_property, resolve_source
-from tests.support import disk_images
-from tests.support.web_server import WebServer
+from tests.support.images import disk_images
+from tests.support.servers.web_server import WebServer
 
 CONSOLE = Console(stderr=True, quiet=True)
 

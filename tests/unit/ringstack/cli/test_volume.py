@@ -30,7 +30,7 @@ from ringstack.machine.volume_attachment import (
     loop_devices_of,
     save_attachment,
 )
-from tests.support.block_harness import BlockStorageHarness
+from tests.support.services.block_harness import BlockStorageHarness
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="devices are the administrator's")

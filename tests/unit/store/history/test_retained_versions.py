@@ -17,7 +17,7 @@ from store.history import versions
 from store.names import PART_CHECK_S
 from store.record import VERSIONS, Draft, ListQuery, ObjectName, ObjectRecord, StoredObject
 from store.register.propose import QuorumValue
-from tests.support.cost_limit import CostLimit
+from tests.support.plugins.cost_limit import CostLimit
 from tests.unit.store.cloud import A, C, Cloud, now_s, object_name, on_cloud, pieces
 from tests.unit.store.store_operations import expire
 

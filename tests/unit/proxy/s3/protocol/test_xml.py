@@ -7,7 +7,7 @@ from lxml import etree
 
 from proxy.s3.protocol import xml
 from proxy.s3.protocol.errors import S3Error
-from tests.support.cost_limit import CostLimit
+from tests.support.plugins.cost_limit import CostLimit
 
 BILLION_LAUGHS = b"""<?xml version="1.0"?>
 <!DOCTYPE lolz [<!ENTITY lol "lol"><!ENTITY lol2 "&lol;&lol;&lol;&lol;&lol;&lol;&lol;&lol;">

@@ -14,8 +14,8 @@ from ringstack.services.baremetal import app as baremetal_app
 from ringstack.services.baremetal import tables
 from ringstack.services.baremetal.drivers.controller import without_host
 from ringstack.services.baremetal.service import Service
-from tests.support.guest_harness import PROJECTS, GuestHarness
-from tests.support.identity_harness import Reply
+from tests.support.services.guest_harness import PROJECTS, GuestHarness
+from tests.support.services.identity_harness import Reply
 
 
 class Ironic(GuestHarness):

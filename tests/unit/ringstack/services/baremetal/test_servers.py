@@ -22,9 +22,9 @@ from ringstack.services.baremetal import app as baremetal_app
 from ringstack.services.baremetal import diskless, tables
 from ringstack.services.baremetal.conductor.instance import config_drive
 from ringstack.services.baremetal.service import Service
-from tests.support.compute_dependencies import IMAGE
-from tests.support.guest_harness import NETWORK, PROJECTS, GuestHarness
-from tests.support.identity_harness import Reply
+from tests.support.services.compute_dependencies import IMAGE
+from tests.support.services.guest_harness import NETWORK, PROJECTS, GuestHarness
+from tests.support.services.identity_harness import Reply
 
 SPECS = {f"resources:{name}": "0" for name in ("VCPU", "MEMORY_MB", "DISK_GB")}
 SPECS |= {"resources:CUSTOM_GPU_SMALL": "1"}

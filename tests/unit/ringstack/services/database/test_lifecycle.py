@@ -17,8 +17,8 @@ from ringstack.services.database import tables
 from ringstack.services.database.datastores import GIB
 from ringstack.services.database.lifecycle.history import fair_limit
 from ringstack.services.telemetry.accounting.billable_resources import billable_resources
-from tests.support.database_lifecycle import LifecycleHarness
-from tests.support.guest_harness import PROJECTS
+from tests.support.services.database_lifecycle import LifecycleHarness
+from tests.support.services.guest_harness import PROJECTS
 
 ALICE = {"name": "alice", "password": "first-secret", "databases": [{"name": "shop"}]}
 CONTENTS: dict[str, Any] = {"databases": [{"name": "shop"}], "users": [ALICE]}

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from ringstack.services.database import tables
-from tests.support.compute_harness import Killed
-from tests.support.database_lifecycle import LifecycleHarness
+from tests.support.services.compute_harness import Killed
+from tests.support.services.database_lifecycle import LifecycleHarness
 
 pytestmark = pytest.mark.long
 

@@ -15,7 +15,7 @@ from core.json_types import JsonObject
 from ringstack.services.database import app as database_app
 from ringstack.services.database import datastores
 from ringstack.services.database.api import accounts
-from tests.support.guest_harness import NETWORK, PROJECTS, GuestHarness
+from tests.support.services.guest_harness import NETWORK, PROJECTS, GuestHarness
 
 SHOP = {"name": "shop"}
 NEW = {

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.ec2_client import ec2_client
-from tests.support.orchestration_harness import OrchestrationHarness
+from tests.support.services.ec2_client import ec2_client
+from tests.support.services.orchestration_harness import OrchestrationHarness
 from tests.unit.ringstack.services.orchestration.conftest import identity
 
 __all__ = ["identity"]

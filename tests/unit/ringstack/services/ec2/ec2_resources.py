@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from ringstack.services.ec2.mapping import ids
-from tests.support.compute_harness import IMAGE
-from tests.support.orchestration_harness import OrchestrationHarness, call_service
+from tests.support.services.compute_harness import IMAGE
+from tests.support.services.orchestration_harness import OrchestrationHarness, call_service
 
 AMI = ids.AMI.ec2_id(IMAGE)
 LAUNCH = {"ImageId": AMI, "InstanceType": "t3.nano", "MinCount": 1, "MaxCount": 1}

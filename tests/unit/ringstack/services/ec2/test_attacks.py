@@ -14,8 +14,8 @@ from core.observability.audit import AUDIT
 from ringstack.services.ec2 import client_tokens, dispatch
 from ringstack.services.ec2.mapping import ids, key_pairs
 from ringstack.services.ec2.protocol.listing import apply_filters
-from tests.support.ec2_client import ec2_client, error_code
-from tests.support.orchestration_harness import OrchestrationHarness, call_service
+from tests.support.services.ec2_client import ec2_client, error_code
+from tests.support.services.orchestration_harness import OrchestrationHarness, call_service
 from tests.unit.ringstack.services.ec2.ec2_resources import (
     as_tags,
     create_network,

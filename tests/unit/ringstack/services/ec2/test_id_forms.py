@@ -12,9 +12,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from ringstack.services.ec2.mapping import ids
 from ringstack.services.orchestration.template.hot import load_document
-from tests.support.compute_harness import IMAGE
-from tests.support.ec2_client import ec2_client, error_code
-from tests.support.orchestration_harness import OrchestrationHarness
+from tests.support.services.compute_harness import IMAGE
+from tests.support.services.ec2_client import ec2_client, error_code
+from tests.support.services.orchestration_harness import OrchestrationHarness
 
 KEY = Ed25519PrivateKey.generate().public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH)
 RESOURCES = f"""

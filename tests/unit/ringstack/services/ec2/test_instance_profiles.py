@@ -24,10 +24,10 @@ from ringstack.services.ec2.instance_metadata import (
     InstanceMetadata,
 )
 from ringstack.services.ec2.mapping.ids import INSTANCE
-from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS, InProcessLink
-from tests.support.ec2_client import ec2_client, error_code
-from tests.support.iam_harness import document_of
-from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
+from tests.support.services.compute_harness import IMAGE, NETWORK, PROJECTS, InProcessLink
+from tests.support.services.ec2_client import ec2_client, error_code
+from tests.support.services.iam_harness import document_of
+from tests.support.services.orchestration_harness import OrchestrationHarness, resource, template_of
 
 ADMIN = "demo:admin"
 TRUST = document_of(Action="sts:AssumeRole", Principal={"Service": PRINCIPAL})

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from tests.support.compute_harness import IMAGE
-from tests.support.ec2_client import ec2_client, error_code
-from tests.support.orchestration_harness import OrchestrationHarness, call_service
+from tests.support.services.compute_harness import IMAGE
+from tests.support.services.ec2_client import ec2_client, error_code
+from tests.support.services.orchestration_harness import OrchestrationHarness, call_service
 from tests.unit.ringstack.services.ec2.ec2_resources import AMI, LAUNCH, launch, show
 
 

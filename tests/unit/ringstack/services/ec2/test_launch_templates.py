@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from ringstack.services.ec2.mapping.launch_templates import merge
-from tests.support.compute_harness import IMAGE
-from tests.support.ec2_client import ec2_client, error_code
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import IMAGE
+from tests.support.services.ec2_client import ec2_client, error_code
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

@@ -16,8 +16,8 @@ from ringstack.services.ec2.actions.registry import ACTIONS
 from ringstack.services.ec2.dispatch import service_model
 from ringstack.services.ec2.protocol.model import load_model
 from ringstack.services.ec2.protocol.request import parse_request, reject_unsupported
-from tests.support.ec2_client import ec2_client, error_code
-from tests.support.orchestration_harness import OrchestrationHarness
+from tests.support.services.ec2_client import ec2_client, error_code
+from tests.support.services.orchestration_harness import OrchestrationHarness
 
 CONFORMANCE_PAGE = Path(__file__).parents[5] / "docs" / "reference" / "conformance-ec2.md"
 

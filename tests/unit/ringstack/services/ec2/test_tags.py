@@ -7,8 +7,8 @@ from typing import Any
 from core.sql import rows
 from ringstack.services.ec2.app import clean_up
 from ringstack.services.ec2.tables import record
-from tests.support.ec2_client import ec2_client, error_code
-from tests.support.orchestration_harness import OrchestrationHarness, call_service
+from tests.support.services.ec2_client import ec2_client, error_code
+from tests.support.services.orchestration_harness import OrchestrationHarness, call_service
 from tests.unit.ringstack.services.ec2.ec2_resources import as_tags, create_network, tags_of
 
 

@@ -11,8 +11,8 @@ import sqlalchemy as sa
 from ringstack.services.ec2 import tables
 from ringstack.services.ec2.mapping import ids
 from ringstack.services.orchestration.db import stacks
-from tests.support.ec2_client import error_code
-from tests.support.orchestration_harness import OrchestrationHarness
+from tests.support.services.ec2_client import error_code
+from tests.support.services.orchestration_harness import OrchestrationHarness
 
 NEUTRON = "/network/v2.0"
 DEFAULT_ROUTE = {"DestinationCidrBlock": "0.0.0.0/0"}

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.databases import DEFAULT_BACKENDS
-from tests.support.iam_harness import IamHarness
+from tests.support.services.iam_harness import IamHarness
 from tests.unit.authd.conftest import database_url
 
 

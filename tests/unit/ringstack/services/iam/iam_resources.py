@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.iam_harness import IamHarness, Key, document_of
+from tests.support.services.iam_harness import IamHarness, Key, document_of
 
 
 def error_code(response: dict[str, Any]) -> str:

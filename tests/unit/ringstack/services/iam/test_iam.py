@@ -9,7 +9,7 @@ from urllib.parse import unquote
 import pytest
 
 from authd.credential.access_keys import get_key_holder, get_signer
-from tests.support.iam_harness import IamHarness, Key, document_of
+from tests.support.services.iam_harness import IamHarness, Key, document_of
 from tests.unit.ringstack.services.iam.iam_resources import create_manager, error_code
 
 READ_POLICY = document_of(Action="s3:GetObject")

@@ -19,8 +19,8 @@ from core.auth.key_cache import KeyCache
 from core.auth.revocation import USER, Revocation, RevocationList
 from core.errors import Unavailable
 from tests.support.databases import ALL, open_database, recorded_statements
-from tests.support.iam_harness import IamHarness, Key, document_of
-from tests.support.identity_harness import open_service
+from tests.support.services.iam_harness import IamHarness, Key, document_of
+from tests.support.services.identity_harness import open_service
 from tests.unit.authd.conftest import database_url
 
 

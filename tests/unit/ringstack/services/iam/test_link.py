@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from core.errors import Unavailable
-from tests.support.iam_harness import IamHarness, Key
+from tests.support.services.iam_harness import IamHarness, Key
 from tests.unit.authd.feed_harness import PUSH_TIMEOUT_S, FeedHarness, connected_feed
 from tests.unit.ringstack.services.iam.iam_resources import create_role, key_of
 

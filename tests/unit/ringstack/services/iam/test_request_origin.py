@@ -14,7 +14,7 @@ from core.http.server import Request
 from core.rpc.service_server import CALLER, request_of
 from core.rpc.service_wire import CallHead
 from proxy.iam_relay import IamRelay, service_of
-from tests.support.iam_harness import HOST, IamHarness
+from tests.support.services.iam_harness import HOST, IamHarness
 
 BODY = b"Action=GetCallerIdentity&Version=2011-06-15"
 SCOPE = (

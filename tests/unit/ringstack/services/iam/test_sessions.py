@@ -9,7 +9,7 @@ import pytest
 from authd.accounts import sessions
 from authd.credential.access_keys import get_key_holder
 from proxy.access.condition import KEYS
-from tests.support.iam_harness import IamHarness, Key, document_of
+from tests.support.services.iam_harness import IamHarness, Key, document_of
 from tests.unit.ringstack.services.iam.iam_resources import (
     create_manager,
     create_role,

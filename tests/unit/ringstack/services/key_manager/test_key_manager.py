@@ -20,7 +20,7 @@ from ringstack.services.key_manager import entities, service
 from ringstack.services.key_manager.certificates import parse_certificate
 from ringstack.services.key_manager.secret_api import SecretAPI, TlsCertificate
 from ringstack.services.key_manager.tables import EntityRow, entity
-from tests.support.console_harness import ConsoleHarness, ConsoleUser
+from tests.support.services.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.tls_certificates import self_signed
 
 BINARY = "application/octet-stream"

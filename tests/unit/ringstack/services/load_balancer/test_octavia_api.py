@@ -19,9 +19,9 @@ from ringstack.services.load_balancer.app import delete_project_data, routes_of
 from ringstack.services.load_balancer.db import operating
 from ringstack.services.load_balancer.tables import metadata, tree
 from tests.support.api_fuzzer import ApiFuzzer
-from tests.support.balancer_harness import BalancerHarness
 from tests.support.databases import recorded_statements
-from tests.support.network_harness import PROJECTS, Item
+from tests.support.services.balancer_harness import BalancerHarness
+from tests.support.services.network_harness import PROJECTS, Item
 
 POOL = {"protocol": "HTTP", "lb_algorithm": "ROUND_ROBIN"}
 MONITOR = {"type": "HTTP", "delay": 1, "timeout": 1, "max_retries": 1}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.balancer_harness import BalancerHarness
+from tests.support.services.balancer_harness import BalancerHarness
 
 
 def test_load_balancer_recovers_when_a_host_gets_haproxy(tmp_path: Path) -> None:

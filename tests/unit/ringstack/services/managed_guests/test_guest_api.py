@@ -29,7 +29,7 @@ from ringstack.services.managed_guests.contract import (
     Ingress,
 )
 from ringstack.services.managed_guests.tables import guest
-from tests.support.guest_harness import NETWORK, PROJECTS, FakeAgent, GuestHarness
+from tests.support.services.guest_harness import NETWORK, PROJECTS, FakeAgent, GuestHarness
 
 NETWORKING = "/network/v2.0"
 REPORT = {"boot_id": "1", "applied_generation": 1, "failed_generation": 0, "error": ""}

@@ -10,9 +10,9 @@ import pytest
 
 from authd.bootstrap import BootstrapPlan, bootstrap
 from ringstack.services.orchestration.resources.zaqar_transport import stack_owner_of
-from tests.support.compute_harness import PROJECTS
-from tests.support.identity_harness import ADDRESS, basic_catalog, create_app, open_service
-from tests.support.orchestration_harness import OrchestrationHarness
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.identity_harness import ADDRESS, basic_catalog, create_app, open_service
+from tests.support.services.orchestration_harness import OrchestrationHarness
 
 
 @pytest.fixture(scope="session")

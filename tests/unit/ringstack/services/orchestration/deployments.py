@@ -6,8 +6,8 @@ import base64
 import re
 from typing import Any
 
-from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
+from tests.support.services.compute_harness import IMAGE, NETWORK
+from tests.support.services.orchestration_harness import OrchestrationHarness, resource, template_of
 
 SIGNAL_URL = re.compile(r"http://169\.254\.169\.254(/signal/[^\"\\ ]+)")
 

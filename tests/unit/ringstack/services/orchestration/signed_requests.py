@@ -9,7 +9,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from core.http.server import Request
-from tests.support.orchestration_harness import OrchestrationHarness
+from tests.support.services.orchestration_harness import OrchestrationHarness
 
 
 class FixedClockSigner(SigV4Auth):

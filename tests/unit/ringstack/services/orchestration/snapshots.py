@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import OrchestrationHarness, resource
+from tests.support.services.compute_harness import IMAGE, NETWORK
+from tests.support.services.orchestration_harness import OrchestrationHarness, resource
 
 
 def take_snapshot(harness: OrchestrationHarness, name: str, status: str = "COMPLETE") -> str:

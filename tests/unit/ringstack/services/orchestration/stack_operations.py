@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
+from tests.support.services.orchestration_harness import OrchestrationHarness, resource, template_of
 from tests.unit.ringstack.services.orchestration.snapshots import SERVER, resources_of_type
 
 root_and_nested = pytest.mark.parametrize("is_within", [False, True])

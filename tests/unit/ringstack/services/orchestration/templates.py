@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
+from tests.support.services.compute_harness import IMAGE, NETWORK
+from tests.support.services.orchestration_harness import OrchestrationHarness, resource, template_of
 from tests.unit.ringstack.services.orchestration.snapshots import DISK
 from tests.unit.ringstack.services.orchestration.stack_operations import nested_stack
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import IMAGE, NETWORK
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

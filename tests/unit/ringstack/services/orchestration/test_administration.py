@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     call_service,
     resource,

@@ -13,7 +13,7 @@ from ringstack.services.orchestration.cloudformation.capabilities import (
     NAMED_IAM,
 )
 from ringstack.services.orchestration.resources.registry import RESOURCE_TYPES
-from tests.support.orchestration_harness import OrchestrationHarness
+from tests.support.services.orchestration_harness import OrchestrationHarness
 
 INSUFFICIENT = "InsufficientCapabilitiesException"
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.compute_harness import IMAGE
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import IMAGE
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

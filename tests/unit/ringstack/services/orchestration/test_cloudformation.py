@@ -18,8 +18,8 @@ from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.template.definition import ResolvedTemplate, StackDefinition
 from ringstack.services.orchestration.template.hot import load_document
 from ringstack.services.orchestration.template.resolver import UNKNOWN
-from tests.support.compute_harness import IMAGE, PROJECTS
-from tests.support.orchestration_harness import OrchestrationHarness, store_template
+from tests.support.services.compute_harness import IMAGE, PROJECTS
+from tests.support.services.orchestration_harness import OrchestrationHarness, store_template
 from tests.unit.ringstack.services.orchestration.signed_requests import send_signed
 
 PSEUDO_PARAMETERS = {"OS::stack_name": "s", "OS::stack_id": "i", "OS::project_id": "p"}

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from core.api.route import PUBLIC
 from ringstack.services.orchestration.resources.registry import RESOURCE_TYPES
-from tests.support.orchestration_harness import OrchestrationHarness
+from tests.support.services.orchestration_harness import OrchestrationHarness
 
 PAGE = Path(__file__).parents[5] / "docs" / "reference/conformance-orchestration.md"
 ROW = re.compile(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|$", re.MULTILINE)

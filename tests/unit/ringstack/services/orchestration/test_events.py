@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from heatclient.common.utils import EventLogContext
 
-from tests.support.orchestration_harness import (
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

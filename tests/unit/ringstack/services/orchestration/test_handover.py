@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.support.orchestration_harness import (
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

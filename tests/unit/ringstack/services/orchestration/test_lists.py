@@ -8,7 +8,7 @@ from core.sql import rows
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.purge import RETENTION_US, purge_deleted
 from tests.support.databases import recorded_statements
-from tests.support.orchestration_harness import (
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     template_of,

@@ -12,8 +12,8 @@ import pytest
 
 from ringstack.services.orchestration.template.hot import load_document
 from ringstack.services.orchestration.validation import nested
-from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import IMAGE, NETWORK
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

@@ -14,9 +14,9 @@ import pytest
 
 from core.api.context import RequestContext
 from core.auth.service_token import on_behalf
-from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import ADMIN as ADMINS
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.orchestration_harness import ADMIN as ADMINS
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     call_service,
     heat_test_resource,

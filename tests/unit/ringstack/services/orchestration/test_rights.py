@@ -11,8 +11,8 @@ import msgspec
 from core.api.context import RequestContext
 from core.auth.identity import Identity
 from core.auth.service_token import on_behalf
-from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import IMAGE, NETWORK, PROJECTS
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from ringstack.services.orchestration import quota
-from tests.support.orchestration_harness import (
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

@@ -9,7 +9,7 @@ import pytest
 
 from ringstack.services.orchestration.resources import unsupported
 from ringstack.services.orchestration.resources.registry import RESOURCE_TYPES
-from tests.support.orchestration_harness import (
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

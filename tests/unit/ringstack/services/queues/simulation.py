@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ringstack.services.queues.storage.compaction import Compactor
 from tests.support import virtual_time
-from tests.support.queue_engine import QueueRing
+from tests.support.queues.queue_engine import QueueRing
 
 
 def simulated(test):

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from tests.support import virtual_time
-from tests.support.sqs_harness import ACCOUNTS, SqsHarness
+from tests.support.queues.sqs_harness import ACCOUNTS, SqsHarness
 
 OWNER, OTHER = ACCOUNTS["own"], ACCOUNTS["other"]
 ARN = f"arn:aws:sqs:local:{OWNER}:"

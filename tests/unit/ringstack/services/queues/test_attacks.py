@@ -28,7 +28,7 @@ from ringstack.services.queues.server import QueueServer
 from ringstack.services.queues.sqs import wire as sqs_wire
 from ringstack.services.queues.storage.project import READ_BYTES_PER_S
 from tests.support import virtual_time
-from tests.support.queue_engine import create_queue, receive, send
+from tests.support.queues.queue_engine import create_queue, receive, send
 from tests.unit.ringstack.services.queues.zaqar_harness import CLIENT, QUEUE, ZaqarHarness, caller
 
 OWNER_ACCOUNT, OTHER_ACCOUNT = "1" * 12, "2" * 12

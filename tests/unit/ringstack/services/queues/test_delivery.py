@@ -11,7 +11,8 @@ import pytest
 from ringstack.services.queues.delivery import slots
 from ringstack.services.queues.delivery.outbox import LEASE_S
 from ringstack.services.queues.engine import subscriptions
-from tests.support import sns_harness, virtual_time
+from tests.support import virtual_time
+from tests.support.queues import sns_harness
 from tests.unit.ringstack.services.queues.subscriptions import URL, post, subscribe_to_queue
 
 harness = sns_harness.harness

@@ -9,7 +9,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from ringstack.services.queues.engine.messages import REMOVALS_MAX
-from tests.support import queue_engine, sns_harness
+from tests.support.queues import queue_engine, sns_harness
 from tests.unit.ringstack.services.queues.sqs_requests import (
     bodies,
     in_both_protocols,

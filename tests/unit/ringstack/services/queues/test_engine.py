@@ -12,7 +12,7 @@ from core.errors import Corrupt, NotFound, OverQuota, Refused, UnknownOutcome
 from ringstack.services.queues.engine import identifiers, messages, queues
 from ringstack.services.queues.throttle import Throttled
 from store.shared_log import entry_name
-from tests.support.queue_engine import bodies, create_queue, delete, receive, send
+from tests.support.queues.queue_engine import bodies, create_queue, delete, receive, send
 from tests.unit.ringstack.services.queues.simulation import compact, simulated
 
 

@@ -11,8 +11,8 @@ from core.jump_safe_clock import JUMP_CONFIRM_S
 from ringstack.services.queues.engine import subscriptions
 from ringstack.services.queues.engine.records import Subscription
 from store.shared_log import entry_name
-from tests.support import sns_harness
-from tests.support.queue_engine import bodies, create_queue, receive, send
+from tests.support.queues import sns_harness
+from tests.support.queues.queue_engine import bodies, create_queue, receive, send
 from tests.unit.ringstack.services.queues.simulation import compact, simulated
 from tests.unit.ringstack.services.queues.subscriptions import URL, post, subscribe_to_queue
 

@@ -19,7 +19,7 @@ from ringstack.services.queues.peers import Peers
 from ringstack.services.queues.repair import check, repair
 from ringstack.services.queues.server import QueueServer
 from store.shared_log import MANIFEST, entry_name
-from tests.support.queue_engine import bodies, create_queue, delete, receive, send
+from tests.support.queues.queue_engine import bodies, create_queue, delete, receive, send
 from tests.unit.ringstack.services.queues.simulation import compact, simulated
 
 

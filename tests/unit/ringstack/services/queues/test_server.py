@@ -29,7 +29,7 @@ from proxy.queue_routing import queue_api_of
 from ringstack.services.queues import peers, usage
 from ringstack.services.queues.server import QueueServer
 from store.shared_log import entry_name
-from tests.support.queue_engine import QueueRing, create_queue, send
+from tests.support.queues.queue_engine import QueueRing, create_queue, send
 
 KEY = b"k" * 32
 PROJECT = "p"

@@ -12,8 +12,8 @@ from cryptography.exceptions import InvalidSignature
 
 from ringstack.services.queues.sns import call, fan_out
 from ringstack.services.queues.sns.api import OPERATIONS
-from tests.support import sns_harness
-from tests.support.sns_harness import ACCOUNTS
+from tests.support.queues import sns_harness
+from tests.support.queues.sns_harness import ACCOUNTS
 
 PAGE = Path(__file__).parents[5] / "docs" / "reference" / "conformance-sns.md"
 URL = "http://example.com/hook"

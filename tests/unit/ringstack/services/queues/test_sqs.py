@@ -20,7 +20,7 @@ from ringstack.services.queues.aws.message_attributes import attributes_md5
 from ringstack.services.queues.engine.payload import Attribute
 from ringstack.services.queues.sqs.api import OPERATIONS
 from tests.support import virtual_time
-from tests.support.sqs_harness import (
+from tests.support.queues.sqs_harness import (
     HOST,
     SECRET,
     SqsClient,

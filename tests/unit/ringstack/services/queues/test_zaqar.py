@@ -12,7 +12,7 @@ from ringstack.services.queues.engine import queues
 from ringstack.services.queues.zaqar.api import OPERATIONS
 from ringstack.services.queues.zaqar.posting import post_document
 from tests.support import virtual_time
-from tests.support.queue_engine import bodies, create_queue, receive, send
+from tests.support.queues.queue_engine import bodies, create_queue, receive, send
 from tests.unit.ringstack.services.queues.zaqar_harness import CLIENT, QUEUE, ZaqarHarness, caller
 
 PAGE = Path(__file__).parents[5] / "docs" / "reference" / "conformance-messaging.md"

@@ -12,7 +12,7 @@ from core.http.message import Request
 from proxy.caller import IamAttributes, caller_of
 from ringstack.services.queues.zaqar.api import ZaqarApi
 from ringstack.services.queues.zaqar.queue_operations import PATCH_TYPE
-from tests.support.queue_engine import QueueRing
+from tests.support.queues.queue_engine import QueueRing
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 
 CLIENT = str(uuid.UUID(int=1))

@@ -9,8 +9,8 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from ringstack.services.spark.tables import QUOTA, application, job_run
-from tests.support.guest_harness import PROJECTS
-from tests.support.spark_harness import SparkHarness, runs_until_cancelled
+from tests.support.services.guest_harness import PROJECTS
+from tests.support.services.spark_harness import SparkHarness, runs_until_cancelled
 
 
 @pytest.fixture(scope="module")

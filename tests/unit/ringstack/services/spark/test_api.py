@@ -19,9 +19,9 @@ from core.rpc.service_server import read_response_body, request_of
 from core.rpc.service_wire import CallHead
 from proxy.iam_relay import IamRelay
 from ringstack.services.spark.api.routes import OPERATIONS
-from tests.support.ec2_client import _session, error_code
-from tests.support.guest_harness import PROJECTS
-from tests.support.spark_harness import CLUSTER, PREFIX, SparkHarness, aws_response
+from tests.support.services.ec2_client import _session, error_code
+from tests.support.services.guest_harness import PROJECTS
+from tests.support.services.spark_harness import CLUSTER, PREFIX, SparkHarness, aws_response
 
 INVALID, MISSING = "ValidationException", "ResourceNotFoundException"
 DENIED, OVER_QUOTA = "AccessDeniedException", "ServiceQuotaExceededException"

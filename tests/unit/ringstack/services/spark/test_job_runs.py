@@ -11,8 +11,8 @@ from authd.identity import users
 from core.errors import Unavailable
 from ringstack.services.spark import roles
 from ringstack.services.spark.tables import application, job_run
-from tests.support.guest_harness import PROJECTS
-from tests.support.spark_harness import CLUSTER, PREFIX, SparkHarness, observed, succeeds
+from tests.support.services.guest_harness import PROJECTS
+from tests.support.services.spark_harness import CLUSTER, PREFIX, SparkHarness, observed, succeeds
 
 
 def output_of(harness: SparkHarness, ids: Any) -> Any:

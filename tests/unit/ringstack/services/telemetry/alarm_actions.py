@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.telemetry_harness import TelemetryHarness
 
 HIGH, LOW = (60, 70), (10, 20)
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.databases import DEFAULT_BACKENDS
-from tests.support.gnocchi_harness import GnocchiHarness
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.gnocchi_harness import GnocchiHarness
+from tests.support.services.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
 
 

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from typing import Any
 from urllib.parse import urlencode
 
-from tests.support.identity_harness import Reply
 from tests.support.remote_write import encode_series
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.identity_harness import Reply
+from tests.support.services.telemetry_harness import TelemetryHarness
 
 RESOURCE = "662e46f3-8c06-430c-8a9c-adcaedd1272c"
 OTHER_RESOURCE = "662e46f3-8c06-430c-8a9c-adcaedd1272d"

@@ -19,8 +19,8 @@ from ringstack.services.telemetry.store.merging import first_run_to_merge, parts
 from ringstack.services.telemetry.store.points import RingPoints
 from store.record import ListQuery
 from tests.model.memory_store import MemoryStore
-from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
+from tests.support.services.identity_harness import FakeClockEnv
 
 A, B = "a0000000-0000-4000-8000-000000000000", "b0000000-0000-4000-8000-000000000000"
 SECOND_NS = 10**9

@@ -14,9 +14,9 @@ from ringstack.services.telemetry.collection.chain import Chain
 from ringstack.services.telemetry.contract import SignedBatch
 from ringstack.services.telemetry.store.batches import JOINED_MIN, Label, RingBatches
 from tests.model.memory_store import MemoryStore
-from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
-from tests.support.telemetry_harness import KEY
+from tests.support.services.identity_harness import FakeClockEnv
+from tests.support.services.telemetry_harness import KEY
 
 DAY_S = 86_400
 OTHER_KEY = Ed25519PrivateKey.from_private_bytes(b"o" * 32)

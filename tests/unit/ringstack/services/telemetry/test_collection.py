@@ -15,8 +15,8 @@ from core.telemetry import batches
 from core.telemetry.batches import Batch, Reading
 from ringstack.services.telemetry.collection.pollsters import Pollsters
 from ringstack.services.telemetry.settings import FILE
-from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import KEY, TelemetryHarness
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.telemetry_harness import KEY, TelemetryHarness
 from tests.unit.ringstack.services.telemetry.measurements import host_of
 
 

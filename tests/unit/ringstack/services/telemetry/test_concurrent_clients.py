@@ -16,8 +16,8 @@ from core.errors import Corrupt, RingstackError, Unavailable, UnknownOutcome
 from ringstack.services.telemetry.contract import Incoming
 from ringstack.services.telemetry.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
-from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
+from tests.support.services.identity_harness import FakeClockEnv
 
 CLIENTS, ROUNDS = 5, 25
 

@@ -18,8 +18,8 @@ from ringstack.services.telemetry.aggregates.reading import Window
 from ringstack.services.telemetry.contract import Incoming
 from ringstack.services.telemetry.local_measures import LocalMeasures
 from ringstack.services.telemetry.points import MemoryPoints
-from tests.support.gnocchi_harness import GnocchiHarness
-from tests.support.identity_harness import Reply
+from tests.support.services.gnocchi_harness import GnocchiHarness
+from tests.support.services.identity_harness import Reply
 
 HOURLY_MEASURES = [{"timestamp": f"2020-01-01T0{hour}:00:00", "value": 2} for hour in range(4)]
 POLICY = {"name": "hour", "definition": [{"granularity": "1 hour", "points": 100}]}

@@ -19,10 +19,10 @@ from ringstack.services.telemetry.alarms import events, notifier
 from ringstack.services.telemetry.alarms.evaluator import Evaluator
 from ringstack.services.telemetry.alarms.event import matches
 from ringstack.services.telemetry.alarms.event_types import KINDS
-from tests.support.alarm_definitions import event_alarm
-from tests.support.compute_dependencies import IMAGE
-from tests.support.telemetry_harness import TelemetryHarness
-from tests.support.webhook import Webhook
+from tests.support.servers.webhook import Webhook
+from tests.support.services.alarm_definitions import event_alarm
+from tests.support.services.compute_dependencies import IMAGE
+from tests.support.services.telemetry_harness import TelemetryHarness
 
 EVENT = {
     "message_id": "one",

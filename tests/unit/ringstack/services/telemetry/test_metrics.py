@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ringstack.services.telemetry.metrics.metrics import sweep
-from tests.support.gnocchi_harness import GnocchiHarness
+from tests.support.services.gnocchi_harness import GnocchiHarness
 
 MINUTE_POLICY = {"name": "minute", "definition": [{"granularity": "1 minute", "points": 3}]}
 FOUR_MEASURES = [

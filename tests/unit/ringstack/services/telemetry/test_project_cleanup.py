@@ -12,9 +12,9 @@ from authd.resource import domains, projects
 from core.sql import rows
 from ringstack.services.telemetry import tables
 from ringstack.services.telemetry.alarms.evaluator import Evaluator
-from tests.support.alarm_definitions import event_alarm, metric_alarm
-from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.alarm_definitions import event_alarm, metric_alarm
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.telemetry_harness import TelemetryHarness
 from tests.unit.ringstack.services.telemetry.measurements import (
     OTHER_RESOURCE,
     RESOURCE,

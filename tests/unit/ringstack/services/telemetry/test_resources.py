@@ -9,7 +9,7 @@ from typing import Any
 from core.sql import rows
 from ringstack.services.telemetry import tables
 from ringstack.services.telemetry.metrics import quota
-from tests.support.gnocchi_harness import GnocchiHarness
+from tests.support.services.gnocchi_harness import GnocchiHarness
 
 VOLUME = {"display_name": "disk", "volume_type": "fast"}
 

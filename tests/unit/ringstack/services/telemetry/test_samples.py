@@ -19,9 +19,9 @@ from ringstack.services.telemetry.collection.resource_registry import (
     ResourceSample,
 )
 from ringstack.services.telemetry.samples.api import Samples
-from tests.support.compute_harness import PROJECTS
-from tests.support.identity_harness import Reply
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.identity_harness import Reply
+from tests.support.services.telemetry_harness import TelemetryHarness
 
 START_US, MINUTE_US = 1_700_000_000_000_000, 60_000_000
 SIZES = {"a": ("demo", (1, 2, 4, 8)), "b": ("demo", (10, 20)), "c": ("other", (100,))}

@@ -17,10 +17,10 @@ from ringstack.services.telemetry.prometheus import remote_write, series
 from ringstack.services.telemetry.prometheus.scrape import Scrape, ScrapedSample
 from ringstack.services.telemetry.prometheus.series import TenantScope
 from ringstack.services.telemetry.promql.errors import QueryError
-from tests.support.compute_harness import PROJECTS, InProcessLink
 from tests.support.databases import recorded_statements
 from tests.support.remote_write import encode_series
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.compute_harness import PROJECTS, InProcessLink
+from tests.support.services.telemetry_harness import TelemetryHarness
 from tests.unit.ringstack.services.telemetry.measurements import (
     get_prometheus,
     remote_write_samples,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ringstack.services.telemetry import periodic_lease
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.telemetry_harness import TelemetryHarness
 
 
 def test_lease_is_granted_once_per_interval(harness: TelemetryHarness) -> None:

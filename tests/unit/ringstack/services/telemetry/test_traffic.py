@@ -21,9 +21,9 @@ from ringstack.services.telemetry.collection.pollsters import IS_BUCKET, Pollste
 from ringstack.services.telemetry.collection.resource_registry import ResourceRegistry
 from ringstack.services.telemetry.service import Account
 from store.record import Draft, ObjectName
-from tests.support.alarm_definitions import threshold
-from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import MeterLink, TelemetryHarness
+from tests.support.services.alarm_definitions import threshold
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.telemetry_harness import MeterLink, TelemetryHarness
 from tests.unit.ringstack.services.telemetry.measurements import get_prometheus
 
 DEMO = PROJECTS["demo"]

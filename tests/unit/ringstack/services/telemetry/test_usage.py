@@ -11,8 +11,8 @@ import pytest
 from core.errors import Refused
 from core.json_types import JsonObject
 from ringstack.services.telemetry.accounting.prices import FILE, charges, parse_prices
-from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.telemetry_harness import TelemetryHarness
 
 HOUR_US = 3_600_000_000
 LEAP_S = 1000  # Smaller clock steps are corrected gradually.

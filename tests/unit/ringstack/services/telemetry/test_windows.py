@@ -7,7 +7,7 @@ import datetime as dt
 import pytest
 
 from ringstack.services.telemetry.alarms.time_constraints import any_open, schedule
-from tests.support.cost_limit import CostLimit
+from tests.support.plugins.cost_limit import CostLimit
 
 
 def is_open(now: str, start: str, duration: int = 3600, timezone: str = "") -> bool:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ringstack.services.orchestration.engine.converge import ConvergePass
-from tests.support.orchestration_harness import (
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.orchestration_harness import (
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     template_of,

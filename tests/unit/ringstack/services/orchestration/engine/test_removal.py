@@ -7,7 +7,7 @@ import pytest
 from core.sql import rows
 from ringstack.services.orchestration.db.stacks import RESOURCES
 from ringstack.services.orchestration.engine.converge import ConvergePass
-from tests.support.orchestration_harness import (
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

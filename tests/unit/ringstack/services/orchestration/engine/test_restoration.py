@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.compute_harness import IMAGE, PROJECTS, Killed
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import IMAGE, PROJECTS, Killed
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

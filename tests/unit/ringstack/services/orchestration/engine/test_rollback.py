@@ -9,8 +9,8 @@ import pytest
 from core.json_types import JsonObject
 from core.sql import rows
 from ringstack.services.orchestration.db import stacks
-from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import IMAGE, NETWORK
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
+from tests.support.services.orchestration_harness import OrchestrationHarness, resource, template_of
 from tests.unit.ringstack.services.orchestration.failing_service import FailingService
 
 

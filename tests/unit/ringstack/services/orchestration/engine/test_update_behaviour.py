@@ -15,8 +15,8 @@ from ringstack.services.orchestration.resources.registry import (
     RESOURCE_TYPES,
     is_same_type,
 )
-from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import IMAGE, NETWORK
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     call_service,
     heat_test_resource,

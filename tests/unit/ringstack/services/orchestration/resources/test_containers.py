@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from core.http.client import Reply
-from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.orchestration_harness import OrchestrationHarness, resource, template_of
 
 DEMO = PROJECTS["demo"]
 CONTAINER_TYPE = "OS::Swift::Container"

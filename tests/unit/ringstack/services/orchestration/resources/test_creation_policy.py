@@ -11,8 +11,8 @@ import pytest
 from core.auth.identity import Identity
 from ringstack.services.ec2.instance_metadata import PRINCIPAL
 from ringstack.services.ec2.mapping.ids import INSTANCE
-from tests.support.compute_harness import IMAGE, PROJECTS
-from tests.support.orchestration_harness import OrchestrationHarness
+from tests.support.services.compute_harness import IMAGE, PROJECTS
+from tests.support.services.orchestration_harness import OrchestrationHarness
 from tests.unit.ringstack.services.orchestration.signed_requests import send_signed
 
 WAIT = "AWS::CloudFormation::WaitCondition"

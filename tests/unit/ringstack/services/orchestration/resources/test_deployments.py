@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
+from tests.support.services.orchestration_harness import OrchestrationHarness, resource, template_of
 from tests.unit.ringstack.services.orchestration.deployments import (
     deployment_template,
     start_deployment,

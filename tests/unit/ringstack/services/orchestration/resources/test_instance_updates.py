@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.compute_harness import IMAGE
-from tests.support.ec2_client import ec2_client
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import IMAGE
+from tests.support.services.ec2_client import ec2_client
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     call_service,
     heat_test_resource,

@@ -10,7 +10,7 @@ import pytest
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources.aws.listener_rules import l7_action, l7_rules
 from ringstack.services.orchestration.resources.registry import RESOURCE_TYPES, is_same_type
-from tests.support.orchestration_harness import OrchestrationHarness
+from tests.support.services.orchestration_harness import OrchestrationHarness
 
 ELB = "AWS::ElasticLoadBalancingV2::"
 

@@ -23,8 +23,8 @@ from ringstack.services.load_balancer import rules as load_balancer_rules
 from ringstack.services.load_balancer import service as load_balancer_service
 from ringstack.services.load_balancer.fakehost import FakeHost
 from ringstack.services.orchestration.resources.octavia import BASE
-from tests.support.compute_harness import IMAGE
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import IMAGE
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     call_service,
     resource,

@@ -9,7 +9,7 @@ import pytest
 
 from core.sql import rows
 from ringstack.services.orchestration.db import stacks
-from tests.support.orchestration_harness import (
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

@@ -9,8 +9,8 @@ import pytest
 
 from authd.stack_users import companion_project_id
 from core.errors import Unavailable
-from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

@@ -14,8 +14,8 @@ from ringstack.services.orchestration.db.stacks import RESOURCES
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources.registry import RESOURCE_TYPES
 from ringstack.services.orchestration.template.resolver import UNKNOWN
-from tests.support.compute_harness import NETWORK, PROJECTS
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import NETWORK, PROJECTS
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     call_service,
     resource,

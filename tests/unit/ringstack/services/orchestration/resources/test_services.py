@@ -8,8 +8,8 @@ from typing import Any
 from ringstack.services.orchestration.resources.registry import RESOURCE_TYPES
 from ringstack.services.orchestration.template.definition import CONSOLE_URLS
 from ringstack.services.orchestration.template.user_data import as_script
-from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import IMAGE, NETWORK
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

@@ -9,8 +9,8 @@ import pytest
 
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.template.definition import build_definition
-from tests.support.compute_harness import IMAGE
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import IMAGE
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,

@@ -9,7 +9,7 @@ import pytest
 
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.template.yaql_client import PROCESS, YaqlEvaluator
-from tests.support.orchestration_harness import (
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     template_of,

@@ -12,8 +12,8 @@ from ringstack.services.orchestration.cloudformation import functions as amazon_
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.template import functions
 from ringstack.services.orchestration.template.hot import load_document
-from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import OrchestrationHarness
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.orchestration_harness import OrchestrationHarness
 
 UNSUPPORTED = {"Fn::ForEach", "Fn::Length", "Fn::ToJsonString", "Fn::Transform"}
 AMAZON = """

@@ -11,7 +11,7 @@ import pytest
 
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.template.hot import load_document
-from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
+from tests.support.services.orchestration_harness import OrchestrationHarness, resource, template_of
 
 
 def exponential_yaml(first: str, line: str, times: int) -> str:

@@ -13,8 +13,8 @@ from ringstack.services.orchestration.template.image_parameters import (
     lookup,
     substitute,
 )
-from tests.support.compute_harness import IMAGE
-from tests.support.orchestration_harness import OrchestrationHarness
+from tests.support.services.compute_harness import IMAGE
+from tests.support.services.orchestration_harness import OrchestrationHarness
 
 PUBLIC_NAME = "/aws/service/ami-amazon-linux-latest/al2023-ami-kernel-default-x86_64"
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import (
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     template_of,

@@ -12,7 +12,7 @@ from ringstack.services.orchestration.template.definition import ResolvedTemplat
 from ringstack.services.orchestration.template.environment import Environment
 from ringstack.services.orchestration.template.languages import parse_template
 from ringstack.services.orchestration.template.parameters import check_declarations, convert_value
-from tests.support.cost_limit import CostLimit
+from tests.support.plugins.cost_limit import CostLimit
 
 HOT = {"heat_template_version": "2018-08-31"}
 

@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from tests.support.orchestration_harness import (
+from tests.support.servers.web_server import WebServer
+from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
     heat_test_resource,
     resource,
     store_template,
     template_of,
 )
-from tests.support.web_server import WebServer
 
 LEAF = json.dumps(template_of({"word": "leaf"}, a=heat_test_resource())).encode()
 

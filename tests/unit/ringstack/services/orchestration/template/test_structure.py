@@ -10,7 +10,7 @@ from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.template.definition import ResolvedTemplate, StackDefinition
 from ringstack.services.orchestration.template.environment import Environment
 from ringstack.services.orchestration.template.structure import LARGE_RESOURCES
-from tests.support.orchestration_harness import resource, template_of
+from tests.support.services.orchestration_harness import resource, template_of
 
 VALUE = "OS::Heat::Value"
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
+from tests.support.services.compute_harness import IMAGE, NETWORK
+from tests.support.services.orchestration_harness import OrchestrationHarness, resource, template_of
 
 MULTIATTACH_TYPE = resource(
     "OS::Cinder::VolumeType", name="shared", metadata={"multiattach": "<is> True"}

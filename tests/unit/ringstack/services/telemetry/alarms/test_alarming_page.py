@@ -7,7 +7,7 @@ from pathlib import Path
 
 from core.api.route import OWN, PUBLIC
 from ringstack.services.telemetry.alarms.app import routes_of
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.telemetry_harness import TelemetryHarness
 
 PAGE = Path(__file__).parents[6] / "docs" / "reference/conformance-alarming.md"
 ROW = re.compile(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|$", re.MULTILINE)

@@ -10,9 +10,9 @@ import pytest
 
 from core.api.context import RequestContext
 from core.auth.service_token import on_behalf
-from tests.support.alarm_definitions import METRIC, event_alarm, metric_alarm, threshold
-from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.alarm_definitions import METRIC, event_alarm, metric_alarm, threshold
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.telemetry_harness import TelemetryHarness
 
 SIGNAL_URL = "http://169.254.169.254/signal/one/rsw1.abc"
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.support.alarm_definitions import threshold
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.alarm_definitions import threshold
+from tests.support.services.telemetry_harness import TelemetryHarness
 from tests.unit.ringstack.services.telemetry.measurements import (
     OTHER_RESOURCE,
     RESOURCE,

@@ -11,10 +11,10 @@ from core.http.client import Reply
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources.aws.alarm import MetricAlarm
 from ringstack.services.telemetry.alarms import topic_action
-from tests.support.alarm_definitions import metric_alarm
-from tests.support.compute_harness import IMAGE
-from tests.support.orchestration_harness import resource, template_of
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.alarm_definitions import metric_alarm
+from tests.support.services.compute_harness import IMAGE
+from tests.support.services.orchestration_harness import resource, template_of
+from tests.support.services.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
 from tests.unit.ringstack.services.orchestration.templates import member_ids
 from tests.unit.ringstack.services.telemetry.alarm_actions import HIGH

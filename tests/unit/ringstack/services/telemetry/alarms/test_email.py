@@ -17,9 +17,9 @@ from core.errors import Refused
 from core.settings.smtp import SmtpSettings
 from ringstack.cli.main import main
 from ringstack.services.telemetry.mailer import HOUR_US, Mail, Mailer
-from tests.support.alarm_definitions import metric_alarm
-from tests.support.smtp_server import PASSWORD, SmtpServer
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.servers.smtp_server import PASSWORD, SmtpServer
+from tests.support.services.alarm_definitions import metric_alarm
+from tests.support.services.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
 from tests.unit.ringstack.services.telemetry.alarm_actions import HIGH, failed_actions
 

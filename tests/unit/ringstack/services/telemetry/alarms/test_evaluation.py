@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ringstack.services.telemetry.alarms.evaluation import Decision, Statistics, decide
-from tests.support.alarm_definitions import threshold
+from tests.support.services.alarm_definitions import threshold
 
 UNKNOWN = "insufficient data"
 

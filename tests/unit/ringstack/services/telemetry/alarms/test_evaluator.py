@@ -12,9 +12,9 @@ from core.errors import Unavailable
 from core.sql import rows
 from ringstack.services.telemetry.alarms import alarms, evaluator
 from ringstack.services.telemetry.alarms.evaluator import Evaluator
-from tests.support.alarm_definitions import METRIC, event_alarm, metric_alarm, threshold
-from tests.support.compute_harness import PROJECTS
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.alarm_definitions import METRIC, event_alarm, metric_alarm, threshold
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
 
 DAY_S = 86_400

@@ -11,13 +11,13 @@ import pytest
 
 from core.errors import Unavailable
 from ringstack.services.telemetry.alarms.notifier import NOT_ALLOWED
-from tests.support.alarm_definitions import metric_alarm
-from tests.support.compute_dependencies import IMAGE, NETWORK
-from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import resource, template_of
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.servers.webhook import Webhook
+from tests.support.services.alarm_definitions import metric_alarm
+from tests.support.services.compute_dependencies import IMAGE, NETWORK
+from tests.support.services.compute_harness import PROJECTS
+from tests.support.services.orchestration_harness import resource, template_of
+from tests.support.services.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
-from tests.support.webhook import Webhook
 from tests.unit.ringstack.services.telemetry.alarm_actions import HIGH, LOW, failed_actions
 
 

@@ -11,10 +11,10 @@ from core.auth.issuer import Issuer
 from ringstack.services.queues.engine import subscriptions
 from ringstack.services.queues.zaqar import metadata
 from ringstack.services.queues.zaqar.signed_urls import Grant
-from tests.support.alarm_definitions import metric_alarm
-from tests.support.internal_queues import InternalQueues
-from tests.support.orchestration_harness import resource, template_of
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.queues.internal_queues import InternalQueues
+from tests.support.services.alarm_definitions import metric_alarm
+from tests.support.services.orchestration_harness import resource, template_of
+from tests.support.services.telemetry_harness import TelemetryHarness
 from tests.unit.ringstack.services.telemetry.alarm_actions import HIGH, LOW, failed_actions
 
 OTHER_PROJECT = "f" * 32

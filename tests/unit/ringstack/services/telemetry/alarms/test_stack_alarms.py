@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from tests.support.alarm_definitions import METRIC
-from tests.support.compute_dependencies import IMAGE, NETWORK
-from tests.support.orchestration_harness import resource, template_of
-from tests.support.telemetry_harness import TelemetryHarness
+from tests.support.services.alarm_definitions import METRIC
+from tests.support.services.compute_dependencies import IMAGE, NETWORK
+from tests.support.services.orchestration_harness import resource, template_of
+from tests.support.services.telemetry_harness import TelemetryHarness
 from tests.support.watched_metrics import WatchedMetrics
 
 THRESHOLD = {"aggregation_method": "mean", "threshold": 5}
