@@ -39,6 +39,8 @@ GENERATED_CERTIFICATE = ("tls/own.crt", "tls/own.key")  # For HTTPS without an o
 RENAMING = "renaming"
 # Appended to the data directory's name for the directory of separately supervised agents.
 AGENTS_SUFFIX = ".agents"
+# After an upgrade in place, a supervisor may still be running under the earlier name.
+SUPERVISOR_MODULES = ("ringstack.supervisor", "cli.supervisor")
 RESTORING = "restoring.json"  # Exists until a restore is complete; see `ringstack.backup.restore`.
 IDENTITY = "device.json"  # File at the root of each device.
 IDENTITY_VERSION_TABLE = "identity_version"
@@ -411,15 +413,15 @@ class Installation:
             pid = int(self.pid_file.read_text())
         except (FileNotFoundError, ValueError):
             return None
-        return pid if self.process_runs(pid, "ringstack.supervisor") else None
+        return pid if self.process_runs(pid, *SUPERVISOR_MODULES) else None
 
     def settled(self) -> bool:
         """Return True unless a supervisor is currently starting or stopping."""
         is_running = self.supervisor_pid() is not None
         return not is_running or (self.state_file.exists() and not self.stopping_file.exists())
 
-    def process_runs(self, pid: int, module: str) -> bool:
-        """Return True if process `pid` is running `module` for this data directory.
+    def process_runs(self, pid: int, *modules: str) -> bool:
+        """Return True if process `pid` is running one of `modules` for this data directory.
 
         The PID alone is not enough, because PIDs are reused, after a reboot often by the same kind
         of process.
@@ -428,7 +430,7 @@ class Installation:
             command = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
         except OSError:
             return False
-        return module.encode() in command and bytes(self.data) in command
+        return any(name.encode() in command for name in modules) and bytes(self.data) in command
 
 
 def is_database_lost(installation: Installation, tables: Collection[str]) -> bool:

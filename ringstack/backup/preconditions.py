@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from core.errors import Conflict, NotFound
-from core.installation import IDENTITY, Installation
+from core.installation import IDENTITY, SUPERVISOR_MODULES, Installation
 from core.real import RealEnv
 from ring.store import local_devices
 from ringstack.apid.operate.nodes import node_statuses
@@ -28,7 +28,7 @@ def check_stopped(installation: Installation) -> None:
         with contextlib.suppress(OSError):
             command = (process / "cmdline").read_bytes()
             arguments = command.split(b"\0")
-            if b"ringstack.supervisor" in arguments and data in arguments:
+            if data in arguments and any(name.encode() in arguments for name in SUPERVISOR_MODULES):
                 raise Conflict(
                     "Running",
                     f"the cloud in {installation.data} is running as process {process.name}: "

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from core.errors import Conflict
-from core.installation import Installation
+from core.installation import SUPERVISOR_MODULES, Installation
 from ringstack.machine import packaged
 
 DATA_DIR_VARIABLE = "RINGSTACK_DATA"
@@ -64,7 +64,7 @@ def canonical_data_dir(data: Path) -> Path:
     try:
         process = Path(f"/proc/{int(installation.pid_file.read_text())}")
         argv = (process / "cmdline").read_bytes().split(b"\0")
-        module_index = argv.index(b"ringstack.supervisor")
+        module_index = [os.fsdecode(word) in SUPERVISOR_MODULES for word in argv].index(True)
         running_path = Path(os.fsdecode(argv[argv.index(b"--data", module_index) + 1]))
         if process.stat().st_uid != installation.pid_file.stat().st_uid:
             # Another user's process has reused the PID, so its arguments are untrusted.

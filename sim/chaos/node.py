@@ -29,10 +29,11 @@ COMMAND_TIMEOUT_S = 120.0
 
 
 class Program(NamedTuple):
-    """Another release: its Python interpreter, and its clone or an empty string."""
+    """Another release: its Python interpreter, its clone or "", and the module of its command."""
 
     python: str
     source: str
+    module: str = "ringstack.cli.main"
 
 
 class LiveNode:
@@ -132,8 +133,9 @@ class LiveNode:
     # -- Commands ---------------------------------------------------------------------------------
 
     def _popen(self, *arguments: str) -> subprocess.Popen[str]:
-        python, source = self.program or (sys.executable, os.environ.get("PYTHONPATH", ""))
-        command = [python, "-m", "ringstack.cli.main", *arguments]
+        this_release = Program(sys.executable, os.environ.get("PYTHONPATH", ""))
+        python, source, module = self.program or this_release
+        command = [python, "-m", module, *arguments]
         return subprocess.Popen(
             self.network.command(self.number, *command, "--data", str(self.installation.data)),
             env={

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+import subprocess
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -33,13 +34,13 @@ def program_at(path: Path) -> Program:
     """
     path = path.absolute()  # Resolving the link to an interpreter would leave its environment.
     if not path.is_dir():
-        return Program(str(path), "")
-    if not (path / "cli" / "main.py").exists():
-        raise Refused(
-            "NoRelease", f"{path} is not a clone of Ringstack: it has no ringstack/cli/main.py"
-        )
+        probe = subprocess.run([path, "-Ic", "import ringstack"], capture_output=True, check=False)
+        return Program(str(path), "", "cli.main" if probe.returncode else "ringstack.cli.main")
     python = path / ".venv" / "bin" / "python"
-    return Program(str(python) if python.exists() else sys.executable, str(path))
+    for module in ("ringstack.cli.main", "cli.main"):  # Earlier releases have the second name.
+        if (path / f"{module.replace('.', '/')}.py").exists():
+            return Program(str(python) if python.exists() else sys.executable, str(path), module)
+    raise Refused("NoRelease", f"{path} is not a clone of Ringstack: it has no cli/main.py")
 
 
 class RollingUpgrade:

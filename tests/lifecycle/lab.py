@@ -53,7 +53,8 @@ def prepare_machines() -> Path:
 
 def prepare_engine(source: Path, engine: str) -> None:
     """Cache the downloads of `ringstack image build ENGINE` for the release in a clone."""
-    program = f"from ringstack.image_builder import engine_image; engine_image.ensure_files({engine!r}, print)"
+    package = "ringstack.image_builder" if (source / "ringstack").exists() else "cli.guest"
+    program = f"from {package} import engine_image; engine_image.ensure_files({engine!r}, print)"
     subprocess.run([sys.executable, "-c", program], cwd=source, check=True)
 
 

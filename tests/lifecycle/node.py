@@ -17,6 +17,7 @@ from ringstack.image_builder import image as guest_image
 from ringstack.machine import packaged
 from ringstack.noded.database_cluster.record import read_record
 from ringstack.noded.database_cluster.seat_files import seat_directory
+from sim.chaos.rolling_upgrade import program_at
 from tests.lifecycle.container import TIMEOUT_S, Container
 from tests.lifecycle.waiting import until
 from tests.support import tool_install
@@ -207,13 +208,11 @@ class SourceNode(Node):
     def install(self, release: Path) -> None:
         command = self.path("/usr/local/bin/ringstack")
         variables = f"PYTHONPATH='{release}' RINGSTACK_DATA={DATA}"
-        command.write_text(
-            f"#!/bin/sh\n{variables} exec '{sys.executable}' -m ringstack.cli.main \"$@\"\n"
-        )
+        module = program_at(release).module
+        command.write_text(f"#!/bin/sh\n{variables} exec '{sys.executable}' -m {module} \"$@\"\n")
         command.chmod(0o755)
-        self.run(
-            sys.executable, "-m", "ringstack.machine.compute_prerequisites"
-        )  # As in `make setup`.
+        # As in `make setup`.
+        self.run(sys.executable, "-m", "ringstack.machine.compute_prerequisites")
         self.run("mkdir", "--parents", DISK)
 
     def reboot(self) -> None:

@@ -39,6 +39,12 @@ def export_previous_release(
     if export.returncode:
         pytest.skip(f"cannot export {revision}: {export.stderr.decode()}")
     subprocess.run(["tar", "-x", "-C", directory], input=export.stdout, check=True)
+    if not (directory / "ringstack").exists():
+        # Without this entry point, the installed command would run the code of this tree.
+        (directory / "ringstack/cli").mkdir(parents=True)
+        (directory / "ringstack/__init__.py").touch()
+        entry_point = "from cli.main import main\nif __name__ == '__main__':\n    main()\n"
+        (directory / "ringstack/cli/main.py").write_text(entry_point)
     return directory
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 
 from core.errors import Unavailable
-from core.installation import Installation
+from core.installation import SUPERVISOR_MODULES, Installation
 from core.runtime.netns import host_namespace, list_namespaces
 from ringstack.apid.operate.processes import helper_processes
 from ringstack.apid.services import runs_guests
@@ -76,7 +76,7 @@ def stop(installation: Installation, pid: int) -> None:
     # Without guests, the notice about servers does not apply.
     notice_done = not runs_guests(installation.config().without)
     # Wait for the process to exit, so that the disk can be unmounted.
-    while installation.process_runs(pid, "ringstack.supervisor"):
+    while installation.process_runs(pid, *SUPERVISOR_MODULES):
         elapsed_s = time.monotonic() - started
         if elapsed_s > PROGRESS_NOTICE_S and not notice_done:
             click.echo("still stopping; servers have a minute to shut down")

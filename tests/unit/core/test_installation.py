@@ -75,6 +75,7 @@ def test_pid_is_accepted_only_for_this_clouds_supervisor(installation: Installat
     script = "import sys; sys.stdin.read()"
     for arguments, is_supervisor in (
         (["ringstack.supervisor", "--data", str(installation.data)], True),
+        (["cli.supervisor", "--data", str(installation.data)], True),
         (["ringstack.supervisor", "--data", "/somewhere/else"], False),
         (["ringstack.supervisor", "--data", str(installation.data) + "2"], False),
         (["other", "--data", str(installation.data)], False),
