@@ -20,83 +20,38 @@ from ringstack.machine import packaged
 from ringstack.machine.privileges import RootRequired, find_system_tools
 
 COMMANDS = {
-    "up": ("ringstack.cli.cloud.up", "Start a cloud on this machine, creating it on first use."),
-    "down": ("ringstack.cli.cloud.down", "Stop the cloud."),
-    "status": ("ringstack.cli.cloud.status", "Show processes, ports and memory usage."),
-    "config": ("ringstack.cli.cloud.config", "Show, check and change the settings."),
-    "env": (
-        "ringstack.cli.cloud.env",
-        "Print credentials for the openstack, aws and swift clients.",
-    ),
-    "console": (
-        "ringstack.cli.cloud.console",
-        "Print a single-use login link for the web console.",
-    ),
-    "password": ("ringstack.cli.cloud.password", "Reset the administrator password."),
-    "token-key": ("ringstack.cli.services.token_keys", "List and rotate token encryption keys."),
-    "encryption-key": (
-        "ringstack.cli.services.encryption_keys",
-        "Manage master keys for object encryption.",
-    ),
-    "logs": ("ringstack.cli.cloud.logs", "Show the logs of the daemons, or the audit log."),
-    "doctor": ("ringstack.cli.cloud.doctor", "Check this machine and the running cloud."),
-    "metrics": (
-        "ringstack.cli.cloud.metrics",
-        "Show metrics, and configure Prometheus to scrape them.",
-    ),
-    "backup": ("ringstack.cli.cluster.backup", "Back up and restore the database and the keys."),
-    "demo": (
-        "ringstack.cli.demo.objects",
-        "Upload a directory, kill a storage node, read all data back.",
-    ),
-    "upgrade": (
-        "ringstack.cli.upgrade.command",
-        "Show the progress of an upgrade, or prepare a rollback.",
-    ),
-    "node": ("ringstack.cli.cluster.node", "Add, list, drain, repair and remove cluster nodes."),
-    "ring": (
-        "ringstack.cli.cluster.ring",
-        "Manage storage devices, data placement and rebalancing.",
-    ),
-    "ha": ("ringstack.cli.ha.command", "Keep the APIs running when any one node fails."),
-    "nat": ("ringstack.cli.cloud.nat", "Enable or disable outbound NAT for guests."),
-    "image": (
-        "ringstack.cli.services.image",
-        "Import images, or build images for databases and Spark.",
-    ),
-    "volume": (
-        "ringstack.cli.services.volume",
-        "Attach volumes to this machine, or export them over NBD.",
-    ),
-    "spark": (
-        "ringstack.cli.services.spark",
-        "Run a PySpark file as a job, and follow its output.",
-    ),
-    "queue": (
-        "ringstack.cli.services.queue",
-        "Repair the damaged log of a project's queues and topics.",
-    ),
-    "database": (
-        "ringstack.cli.services.database",
-        "Branch a database, or print its connection string.",
-    ),
-    "baremetal": (
-        "ringstack.cli.baremetal.command",
-        "Build the deploy ramdisk, or run a bare-metal lab.",
-    ),
-    "fsck": ("ringstack.cli.cluster.fsck", "Check that every object is complete (read-only)."),
-    "sweep": (
-        "ringstack.cli.cluster.sweep",
-        "Run garbage collection on tombstones and unreferenced blobs.",
-    ),
-    "scrub": ("ringstack.cli.cluster.scrub", "Verify all stored data and repair corrupt records."),
-    "meter": ("ringstack.cli.services.meter", "Show and verify metering, and test alarm e-mail."),
-    "usage": ("ringstack.cli.services.usage", "Report monthly resource usage and cost by project."),
-    "why": ("ringstack.cli.cluster.why", "Explain object placement, scheduling and authorization."),
-    "check": (
-        "sim.commands.check",
-        "Run consistency checks and fault-injection tests.",
-    ),
+    "up": (".cloud.up", "Start a cloud on this machine, creating it on first use."),
+    "down": (".cloud.down", "Stop the cloud."),
+    "status": (".cloud.status", "Show processes, ports and memory usage."),
+    "config": (".cloud.config", "Show, check and change the settings."),
+    "env": (".cloud.env", "Print credentials for the openstack, aws and swift clients."),
+    "console": (".cloud.console", "Print a single-use login link for the web console."),
+    "password": (".cloud.password", "Reset the administrator password."),
+    "token-key": (".services.token_keys", "List and rotate token encryption keys."),
+    "encryption-key": (".services.encryption_keys", "Manage master keys for object encryption."),
+    "logs": (".cloud.logs", "Show the logs of the daemons, or the audit log."),
+    "doctor": (".cloud.doctor", "Check this machine and the running cloud."),
+    "metrics": (".cloud.metrics", "Show metrics, and configure Prometheus to scrape them."),
+    "backup": (".cluster.backup", "Back up and restore the database and the keys."),
+    "demo": (".demo.objects", "Upload a directory, kill a storage node, read all data back."),
+    "upgrade": (".upgrade.command", "Show the progress of an upgrade, or prepare a rollback."),
+    "node": (".cluster.node", "Add, list, drain, repair and remove cluster nodes."),
+    "ring": (".cluster.ring", "Manage storage devices, data placement and rebalancing."),
+    "ha": (".ha.command", "Keep the APIs running when any one node fails."),
+    "nat": (".cloud.nat", "Enable or disable outbound NAT for guests."),
+    "image": (".services.image", "Import images, or build images for databases and Spark."),
+    "volume": (".services.volume", "Attach volumes to this machine, or export them over NBD."),
+    "spark": (".services.spark", "Run a PySpark file as a job, and follow its output."),
+    "queue": (".services.queue", "Repair the damaged log of a project's queues and topics."),
+    "database": (".services.database", "Branch a database, or print its connection string."),
+    "baremetal": (".baremetal.command", "Build the deploy ramdisk, or run a bare-metal lab."),
+    "fsck": (".cluster.fsck", "Check that every object is complete (read-only)."),
+    "sweep": (".cluster.sweep", "Run garbage collection on tombstones and unreferenced blobs."),
+    "scrub": (".cluster.scrub", "Verify all stored data and repair corrupt records."),
+    "meter": (".services.meter", "Show and verify metering, and test alarm e-mail."),
+    "usage": (".services.usage", "Report monthly resource usage and cost by project."),
+    "why": (".cluster.why", "Explain object placement, scheduling and authorization."),
+    "check": ("sim.commands.check", "Run consistency checks and fault-injection tests."),
     "sim": (
         "sim.commands.simulate",
         "Run deterministic simulations of storage or the control plane.",
@@ -178,7 +133,7 @@ class LazyGroup(click.Group):
         del ctx
         if cmd_name not in COMMANDS:
             return None
-        module = importlib.import_module(COMMANDS[cmd_name][0])
+        module = importlib.import_module(COMMANDS[cmd_name][0], "ringstack.cli")
         command: click.Command = getattr(module, cmd_name.replace("-", "_"))
         add_examples(command, cmd_name)
         add_audit(command, cmd_name)

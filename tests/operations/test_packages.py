@@ -112,7 +112,8 @@ def test_package_has_no_trace_of_the_build_machine(package: Path, tmp_path: Path
     assert search.returncode == 1
     (harness,) = tmp_path.glob("tree/usr/lib/ringstack/lib/*/site-packages")
     assert [*harness.rglob("direct_url.json"), *tmp_path.rglob("pip.conf")] == []
-    assert list(harness.glob("cli/__pycache__/main.*.pyc"))
+    assert list(harness.glob("ringstack/cli/__pycache__/main.*.pyc"))
+    assert (harness / "ringstack/dashboard/docs/index.md").is_file()
     shipped = [path.parent.name for path in packages.SOURCE.glob("*/__init__.py")]
     sources = (path for name in shipped for path in (packages.SOURCE / name).rglob("*.*"))
     names = (path.relative_to(packages.SOURCE) for path in sources)

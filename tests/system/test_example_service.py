@@ -99,9 +99,9 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A directory with the example and the changed list, which child processes import first."""
     directory = tmp_path_factory.mktemp("source")
     shutil.copytree(ROOT / "examples" / "noted", directory / "noted")
-    shutil.copytree(ROOT / "apid", directory / "apid")
+    shutil.copytree(ROOT / "ringstack", directory / "ringstack")
     (line,) = re.findall(r"(?m)^    ServiceEntry\(.*\n", (DOCS / GUIDE).read_text())
-    services = directory / "apid" / "services.py"
+    services = directory / "ringstack/apid/services.py"
     before, end, after = services.read_text().partition("\n)\n")
     assert end
     services.write_text(f"{before}\n".replace(line, "") + line + end.lstrip() + after)

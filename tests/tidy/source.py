@@ -59,4 +59,5 @@ def _read_package(package: str) -> tuple[Module, ...]:
     for path in sorted((ROOT / package).rglob("*.py")):
         text = path.read_text()
         package_modules.append(Module(str(path.relative_to(ROOT)), text))
+    assert package_modules, f"{package} is not a directory of source files"
     return tuple(package_modules)

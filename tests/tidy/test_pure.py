@@ -137,7 +137,18 @@ def calls_urandom(module: Module) -> bool:
 
 
 @pytest.mark.parametrize(
-    "package", ["core", "authd", "apid", "dashboard", "ring", "objectd", "store", "proxy"]
+    "package",
+    [
+        "core",
+        "authd",
+        "ringstack/apid",
+        "ringstack/services/iam",
+        "ringstack/dashboard",
+        "ring",
+        "objectd",
+        "store",
+        "proxy",
+    ],
 )
 def test_clocks_randomness_threads_and_processes_go_through_env(package: str) -> None:
     """This lets the simulator control them."""
@@ -152,9 +163,9 @@ def test_clocks_randomness_threads_and_processes_go_through_env(package: str) ->
 
 def test_wall_clocks_are_not_read_through_datetime() -> None:
     """`datetime.now` also reads the wall clock."""
-    for module in modules(
-        *(package for package in PACKAGES if package not in {"noded", "cli", "sim", "bench"})
-    ):
+    lower_tiers = set(PACKAGES) - {"ringstack", "sim", "bench"}
+    api_process = ("ringstack/apid", "ringstack/dashboard", "ringstack/services")
+    for module in modules(*lower_tiers, *api_process):
         for node in module.nodes:
             reads = (
                 isinstance(node, ast.Call)
@@ -171,6 +182,8 @@ def test_isdigit_is_always_paired_with_isascii() -> None:
 
     Such a value in a tenant's image once blocked a whole host's desired state.
     """
-    for module in modules("authd", "blockd", "computed", "dashboard", "imaged", "networkd"):
+    for module in modules(
+        "authd", "blockd", "computed", "ringstack/dashboard", "imaged", "networkd"
+    ):
         for line in module.text.splitlines():
             assert ".isdigit()" not in line or ".isascii()" in line, f"{module.path}: {line}"

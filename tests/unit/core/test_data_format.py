@@ -62,6 +62,10 @@ STORED_RECORDS = (
     "volume.format.state:Pin",
     "volume.format.state:VolumeState",
 )
+# The order of the schemas in the fingerprint. Append a new service.
+SCHEMA_ORDER = """messaging identity load-balancer block-storage compute-api database ec2
+    managed-guests image baremetal telemetry network cluster key-manager data-processing
+    orchestration""".split()  # noqa: SIM905
 # Add an entry for each new version. Never change an entry that has been published.
 FINGERPRINTS = {
     2: "364859ab59c9005b",
@@ -78,7 +82,7 @@ def resolve(path: str) -> object:
 
 
 def test_changed_stored_format_requires_a_new_version() -> None:
-    owners = sorted(SCHEMA_OWNERS, key=lambda entry: entry.package)
+    owners = sorted(SCHEMA_OWNERS, key=lambda entry: SCHEMA_ORDER.index(entry.name))
     schemas = [entry.load_schema() for entry in owners]
     # The first tables of a new service change no format, because older releases ignore them.
     heads = [schema.head for schema in schemas if schema.head != "0001"]

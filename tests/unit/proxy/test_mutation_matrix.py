@@ -197,7 +197,7 @@ def test_matrix_reaches_every_function_that_writes_to_the_store():
     writes = {name for name in vars(Store) if name.startswith(prefixes)}
     writers = set()
     for package in ("s3", "swift"):
-        for path in (Path(proxy.__file__).parent / package).glob("*.py"):
+        for path in (Path(proxy.__file__).parent / package).rglob("*.py"):
             for function in ast.walk(ast.parse(path.read_text())):
                 if isinstance(function, ast.AsyncFunctionDef) and any(
                     isinstance(node, ast.Attribute)

@@ -29,10 +29,7 @@ class CrashAfterEachCommit(LifecycleHarness):
 
     async def _crash(self) -> None:
         task = asyncio.current_task()
-        if (
-            task in self._tasks
-            and "services/database/lifecycle" in task.get_coro().cr_code.co_filename
-        ):  # type: ignore[union-attr]
+        if task in self._tasks and "services/database/" in task.get_coro().cr_code.co_filename:  # type: ignore[union-attr]
             raise Killed
 
     def wait(self, seconds: float) -> None:
