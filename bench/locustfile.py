@@ -23,7 +23,7 @@ from locust import FastHttpUser, constant, task
 
 from bench.key import KEY_COUNT, key_body, key_name
 from bench.zipf import Zipf
-from core.auth.sigv4 import canonical_query
+from core.aws.sigv4 import canonical_query
 from ringstack.object_client.sign import EMPTY_SHA256, Signer
 
 CONTAINER = os.environ["BENCH_CONTAINER"]

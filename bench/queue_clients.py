@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from core.auth import sigv4
+from core.aws import sigv4
 from ringstack.object_client.connection import TIMEOUT_S, Failed, Pool
 
 SIGNED_HEADERS = b"content-type;host;x-amz-date;x-amz-target"

@@ -10,33 +10,29 @@ is read first only if it can change the result.
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from datetime import UTC, datetime
 from itertools import chain
 from typing import NamedTuple
 
+from core.aws import policy
+from core.aws.accounts import Accounts
+from core.aws.actions import is_read_only
+from core.aws.caller import Identity
+from core.aws.condition import UNKNOWN
 from core.cooperative_yield import yield_to_others
 from core.errors import NotFound, Refused
 from core.fair_lock import REQUESTER
 from core.observability.trace import note
-from proxy.access import container_acl, ownership, policy
-from proxy.access.actions import is_read_only
-from proxy.access.condition import UNKNOWN
+from proxy.access import container_acl, ownership
 from proxy.access.decision import AccessDecision, AccessRequest, decide, needs_object
 from proxy.access.public_access_block import public_access_block_of
-from proxy.accounts import Accounts
 from proxy.archive_names import ARCHIVE, ARCHIVE_ROWS_MAX, STACK, archive_of, prefix_of
 from proxy.bucket_directory import BucketLocation
-from proxy.caller import Identity
 from proxy.snapshot import Snapshot
 from store.contract import Check, Store
 from store.record import UPLOADS, ListQuery, ObjectName, ObjectRecord
 
 SECOND_US = 1_000_000
-# A trusted proxy does not report the client's TLS version. docs/operations/https.md requires this
-# minimum.
-PROXIED_TLS_VERSION = "1.2"
 Context = Mapping[str, Sequence[str]]
 
 # Container attributes that can restrict even users of the container's own account.
@@ -246,32 +242,6 @@ async def acl_groups(
     )
 
 
-def common_context(
-    now_us: int,
-    peer: str,
-    *,
-    is_secure: bool,
-    tls_version: str,
-    referer: str | None,
-    user_agent: str | None,
-) -> dict[str, tuple[str, ...]]:
-    """Return the condition values common to all requests, by lower-case key."""
-    values: dict[str, tuple[str, ...]] = {
-        "aws:currenttime": (datetime.fromtimestamp(now_us / SECOND_US, UTC).isoformat(),),
-        "aws:epochtime": (str(now_us // SECOND_US),),
-        "aws:securetransport": ("true" if is_secure else "false",),
-    }
-    if is_secure:
-        values["s3:tlsversion"] = (tls_version or PROXIED_TLS_VERSION,)
-    if _is_address(peer):
-        values["aws:sourceip"] = (peer,)
-    if referer is not None:
-        values["aws:referer"] = (referer,)
-    if user_agent is not None:
-        values["aws:useragent"] = (user_agent,)
-    return values
-
-
 async def _by_container_acl(
     requester: AccessRequester, action: str, location: BucketLocation
 ) -> bool:
@@ -321,11 +291,3 @@ def write_context(
         values["s3:if-none-match"] = ("*",)
     values["s3:objectcreationoperation"] = ("true" if creates_object else "false",)
     return values
-
-
-def _is_address(text: str) -> bool:
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True

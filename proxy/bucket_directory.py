@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from core.aws.principal import ACCOUNT_PREFIX, project_of
 from core.env import Env
 from core.errors import Conflict, NotFound, PreconditionFailed
-from proxy.access.principal import ACCOUNT_PREFIX, project_of
 from store.contract import Check, Store
 from store.record import Draft, ObjectName, ObjectRecord, StoredObject
 

@@ -18,6 +18,7 @@ from core import node_health
 from core.auth.identity_address import locate_identity_service
 from core.auth.identity_client import IdentityLink
 from core.auth.keyring import load_when_ready
+from core.aws.authenticator import RpcAuthenticator
 from core.format_record import is_active
 from core.http.forwarded import TrustedProxies
 from core.http.server import HttpServer
@@ -36,7 +37,6 @@ from core.rpc.service_client import ServiceLink
 from core.runtime import daemon
 from proxy import expirer
 from proxy.archiving_store import ArchivingStore
-from proxy.authenticator import RpcAuthenticator
 from proxy.encryption.bucket_default import BucketEncryption
 from proxy.encryption.master_keys import FileMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore

@@ -14,19 +14,21 @@ from functools import partial
 from typing import Protocol
 from urllib.parse import urlsplit
 
+from core.aws.audit import OPERATION
 from core.env import Env
+from core.http.message import Request
 from core.http.request_recorder import RequestRecorder
 from core.http.server import Request, Response
+from core.observability.audit import AUDIT, Operation
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
 from core.observability.request_scope import ACTOR, RELAYED, Actor
 from core.rpc.queue_client import QueueClient
 from core.rpc.queue_relay import relay
-from proxy.audit import OPERATION, record_marked
 from proxy.iam_relay import service_of
 from proxy.queue_routing import queue_api_of
 from proxy.s3.app import add_request_id
-from proxy.traffic import Traffic
+from proxy.traffic import BUCKET_CONTEXT_KEY, Traffic
 
 SWIFT_PATHS = ("/v1", "/v1.0", "/auth", "/info", "/healthcheck")
 FORM_UPLOAD_PATHS = ("/auth", "/info", "/healthcheck")  # Paths where Swift accepts no POST.
@@ -133,3 +135,12 @@ def is_swift(request: Request) -> bool:
     return any(
         path == swift_path or path.startswith(swift_path + "/") for swift_path in SWIFT_PATHS
     )
+
+
+def record_marked(request: Request, status: int, time_us: int) -> None:
+    """Record the audit event of a finished request that has an `OPERATION`."""
+    operation: Operation = request.context[OPERATION]
+    account, _ = request.context.get(BUCKET_CONTEXT_KEY, ("", ""))
+    if operation.api == "s3" and account:
+        operation = operation._replace(resource=f"{account}/{operation.resource}")
+    AUDIT.record_request(request, operation, status, time_us)

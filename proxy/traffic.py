@@ -12,12 +12,12 @@ import logging
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 
+from core.aws.principal import ACCOUNT_PREFIX
 from core.env import Env
 from core.errors import RingstackError
 from core.http.client import Reply
 from core.http.message import Body, Request, Response
 from core.telemetry.traffic import BUCKETS_MAX, ENTRIES_MAX, NAME_BYTES_MAX, BucketTraffic, Report
-from proxy.access.principal import ACCOUNT_PREFIX
 
 log = logging.getLogger("ringstack.metering")
 

@@ -14,10 +14,10 @@ import random
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, cast
 
-from core.auth.sigv4 import UNSIGNED_PAYLOAD
+from core.aws.caller import Identity
+from core.aws.sigv4 import UNSIGNED_PAYLOAD
 from core.env import Env
 from core.http.server import Body, Response
-from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.s3.call import Call
 from proxy.s3.operations import complete, multipart

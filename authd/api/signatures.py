@@ -19,9 +19,9 @@ from core.api.fault import bad_request, unauthorized
 from core.api.fields import NOT_EMPTY
 from core.api.route import Route
 from core.api.validation import length, wrapped
-from core.auth import ec2_signature
-from core.auth.ec2_signature import SignedRequest
 from core.auth.identity import Identity
+from core.aws import ec2_signature
+from core.aws.ec2_signature import SignedRequest
 from core.errors import Refused
 from core.json_types import JsonObject
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 from lxml import etree
 
 from blockd.backup.swift_target import raise_for_status
-from core.auth.s3_signature import Account, headers_for, path_of
-from core.auth.sigv4 import canonical_query
+from core.aws.s3_signature import Account, headers_for, path_of
+from core.aws.sigv4 import canonical_query
 from core.env import Env
 from core.errors import Unavailable
 from core.http.client import BODY_BYTES_MAX, TIMEOUT_S, Reply

@@ -13,10 +13,10 @@ from collections.abc import Callable, Mapping, Sequence
 from core.api.app import SIGNER, Authenticate
 from core.api.query import Query
 from core.api.query_protocol import FORM, QueryFault, form_of
-from core.auth import ec2_signature
 from core.auth.identity import Identity
 from core.auth.key_cache import KeyLookup
-from core.auth.sigv4 import ALGORITHM
+from core.aws import ec2_signature
+from core.aws.sigv4 import ALGORITHM
 from core.errors import Refused
 from core.http.origin import ORIGIN, Origin
 from core.http.server import Request

@@ -13,8 +13,8 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
+from core.aws.principal import Principal, canonical_id
 from core.errors import Corrupt, Refused
-from proxy.access.principal import Principal, canonical_id
 
 ATTRIBUTE = "s3:acl"
 GRANTS_MAX = 100

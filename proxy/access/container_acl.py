@@ -12,7 +12,7 @@ import re
 from collections.abc import Collection
 from urllib.parse import urlsplit
 
-from proxy.caller import Identity
+from core.aws.caller import Identity
 
 READ, WRITE = "swift:read", "swift:write"  # Container attributes.
 DEFAULT_DOMAIN = "default"

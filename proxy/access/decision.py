@@ -23,13 +23,15 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import parse_qsl
 
+from core.aws import identity_policy, policy
+from core.aws.actions import ACTIONS, OBJECT, is_read_only
+from core.aws.condition import OBJECT_TAG, tag_conditions
+from core.aws.condition_values import principal_context
+from core.aws.policy import Policy
+from core.aws.principal import Principal, project_of
 from core.errors import RingstackError
-from proxy.access import acl, identity_policy, ownership, policy
-from proxy.access.actions import ACTIONS, OBJECT, is_read_only
-from proxy.access.condition import OBJECT_TAG, tag_conditions
+from proxy.access import acl, ownership
 from proxy.access.ownership import FOREIGN_ATTRIBUTE
-from proxy.access.policy import Policy
-from proxy.access.principal import Principal, project_of
 from proxy.access.public_access_block import public_access_block_of
 from proxy.access.public_policy import is_public
 
@@ -341,19 +343,6 @@ def _grant_finding(grant: acl.Grant | None, resource_type: str, *, conclusive: b
         )
     text = f"the {resource_type}'s access control list grants {grant.permission} to {grant.grantee}"
     return _Finding(AccessDecision(True, text), conclusive)
-
-
-def principal_context(principal: Principal) -> dict[str, Sequence[str]]:
-    """Return the condition values that describe a principal."""
-    name = "" if principal.role else principal.user
-    if principal.policies is not None:
-        name = name.rpartition("/")[2]  # The path before the name belongs only in the ARN.
-    return {
-        "aws:principalarn": principal.arns,
-        "aws:principalaccount": principal.accounts,
-        "aws:username": (name,) if name else (),
-        "aws:userid": (principal.user_id or policy.ANONYMOUS_USER_ID,),
-    }
 
 
 def _context(

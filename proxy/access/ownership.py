@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from proxy.access.principal import Principal
+from core.aws.principal import Principal
 
 ATTRIBUTE = "s3:ownership"
 OWNER_ATTRIBUTE = "s3:owner"  # On objects: the owning account, if it is not the bucket's.

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import ipaddress
 
-from proxy.access import condition
-from proxy.access.condition import Condition
-from proxy.access.policy import ANONYMOUS_USER_ID, Policy
+from core.aws import condition
+from core.aws.condition import Condition
+from core.aws.policy import ANONYMOUS_USER_ID, Policy
 
 _FIXED_KEYS = frozenset(
     {

@@ -9,7 +9,7 @@ from urllib.parse import quote_plus
 
 import msgspec
 
-from proxy.access.principal import canonical_id
+from core.aws.principal import canonical_id
 from proxy.notification import rules
 from store.changes.backlog import Address, Change
 

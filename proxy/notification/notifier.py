@@ -7,10 +7,10 @@ from itertools import groupby
 
 import msgspec
 
+from core.aws.principal import project_of
 from core.env import Env
 from core.errors import Unavailable
 from core.rpc.queue_events import BucketEvents, InternalClient, send_events
-from proxy.access.principal import project_of
 from proxy.notification import message
 from proxy.notification.message import Event
 from proxy.notification.rules import Rule

@@ -17,6 +17,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
 
+from core.aws.audit import name_caller
+from core.aws.authenticator import Authenticator
+from core.aws.caller import ANONYMOUS_IDENTITY, AccessKey, Identity
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
 from core.http.listener import SAFE_METHODS
@@ -32,10 +35,7 @@ from core.observability.request_scope import (
     SIGNATURE,
     TOKEN,
 )
-from proxy.audit import name_caller
-from proxy.authenticator import Authenticator
 from proxy.bucket_directory import BucketDirectory, BucketLocation
-from proxy.caller import ANONYMOUS_IDENTITY, AccessKey, Identity
 from proxy.notification.notifier import Notifier
 from proxy.quota import Quotas
 from proxy.s3 import encryption, listing, metadata, sigv2, sigv4, versioning

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from core.aws.audit import OPERATION
 from core.http.message import Request
 from core.observability.audit import Operation
-from proxy.audit import OPERATION
 from proxy.s3.operations import control
 from proxy.s3.protocol.errors import S3Error
 from proxy.s3.protocol.route import BUCKET, Target, operation_of, parameters

@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
+from core.aws import policy
+from core.aws.actions import is_read_only
+from core.aws.caller import Identity
+from core.aws.condition import UNKNOWN, request_tag_conditions
 from core.errors import RingstackError
 from core.http.server import header_text
 from proxy import authorization
-from proxy.access import policy
-from proxy.access.actions import is_read_only
-from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.access.decision import INITIATOR_ACTIONS, TAGS_ATTRIBUTE, decide
 from proxy.authorization import (
     LISTING_UNKNOWN,
@@ -28,7 +29,6 @@ from proxy.authorization import (
     write_context,
 )
 from proxy.bucket_directory import BucketLocation
-from proxy.caller import Identity
 from proxy.encryption.envelope import kms_key_name
 from proxy.s3 import lock, upload
 from proxy.s3.call import Call

@@ -7,14 +7,14 @@ from collections.abc import Mapping, Sequence
 from email.utils import formatdate
 from functools import lru_cache, partial
 
+from core.aws.accounts import Accounts, NullAccounts
+from core.aws.caller import Identity
+from core.aws.principal import canonical_id, project_of
 from core.env import Env
 from core.http.server import Body, Headers, Response, header_text
 from core.limits import MIB
-from proxy.access.principal import canonical_id, project_of
-from proxy.accounts import Accounts, NullAccounts
 from proxy.authorization import AuthorizationResult
 from proxy.bucket_directory import BucketDirectory, BucketLocation
-from proxy.caller import Identity
 from proxy.long_computation import compute
 from proxy.notification.notifier import Notifier
 from proxy.quota import Quotas

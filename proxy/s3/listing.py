@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from core.aws.principal import canonical_id
 from core.http.server import Response
-from proxy.access.principal import canonical_id
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.protocol.continuation_token import decode_token, encode_token
 from proxy.s3.protocol.errors import invalid_argument

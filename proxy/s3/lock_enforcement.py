@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.auth.sigv4 import UNSIGNED_PAYLOAD
+from core.aws.sigv4 import UNSIGNED_PAYLOAD
 from proxy.s3 import lock
 from proxy.s3.authorization import is_allowed, require_addressed
 from proxy.s3.call import Call

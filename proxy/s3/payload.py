@@ -14,7 +14,7 @@ import hmac
 from collections.abc import AsyncIterator, Mapping
 
 from core import limits
-from core.auth.sigv4 import UNSIGNED_PAYLOAD
+from core.aws.sigv4 import UNSIGNED_PAYLOAD
 from core.http.server import Body
 from proxy.s3.protocol import checksum, chunked
 from proxy.s3.protocol.checksum import Algorithm, Hasher

@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from core.auth.sigv4 import ALGORITHM, signing_key
+from core.aws.sigv4 import ALGORITHM, signing_key
 from proxy.s3 import sigv4
 from proxy.s3.protocol.errors import S3Error
 

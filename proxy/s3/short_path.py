@@ -15,12 +15,12 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from core.aws.audit import name_caller
+from core.aws.caller import AccessKey, Identity
 from core.errors import RingstackError
 from core.http.server import Headers, Request, Response
 from core.limits import KIB
 from core.observability.request_scope import SIGNATURE
-from proxy.audit import name_caller
-from proxy.caller import AccessKey, Identity
 from proxy.encryption import envelope
 from proxy.s3 import metadata, sigv4
 from proxy.s3.app import VERIFIED_CONTEXT_KEY, S3Api

@@ -15,7 +15,7 @@ import base64
 import hmac
 from collections.abc import Mapping
 
-from core.auth.sigv4 import SKEW_MAX_S, UNSIGNED_PAYLOAD
+from core.aws.sigv4 import SKEW_MAX_S, UNSIGNED_PAYLOAD
 from proxy.s3.protocol import chunked
 from proxy.s3.protocol.errors import S3Error
 from proxy.s3.protocol.route import is_selector

@@ -20,8 +20,8 @@ from email.utils import parsedate_tz
 from functools import lru_cache
 from typing import NamedTuple
 
-from core.auth import sigv4
-from core.auth.sigv4 import ALGORITHM, SKEW_MAX_S, UNSIGNED_PAYLOAD
+from core.aws import sigv4
+from core.aws.sigv4 import ALGORITHM, SKEW_MAX_S, UNSIGNED_PAYLOAD
 from proxy.s3.protocol.errors import S3Error, check_header_value
 
 DAY_S = 24 * 3600

@@ -20,9 +20,9 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import parse_qsl, urlencode
 
+from core.aws.principal import Principal
 from core.http.server import header_text
 from proxy.access.ownership import INITIATOR_ATTRIBUTE
-from proxy.access.principal import Principal
 from proxy.s3.protocol import checksum
 from proxy.s3.protocol.checksum import Algorithm
 from proxy.s3.protocol.errors import S3Error

@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from typing import cast
 from urllib.parse import quote, unquote
 
+from core.aws.caller import Identity
 from core.env import Env
 from core.errors import NotFound
-from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.s3 import upload, upload_journal
 from proxy.s3.call import Call

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from core.aws.caller import Identity
 from core.errors import NotFound
-from proxy.caller import Identity
 from proxy.s3.protocol.errors import S3Error
 from store.contract import Store
 

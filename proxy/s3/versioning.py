@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from core.aws.principal import canonical_id
 from core.http.server import Headers, Response
-from proxy.access.principal import canonical_id
 from proxy.archive_names import archive_of
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.listing import NameEncoder, limit_of, name_encoder_of

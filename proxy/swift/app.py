@@ -13,13 +13,13 @@ from functools import partial
 
 import msgspec
 
+from core.aws.audit import OPERATION
+from core.aws.authenticator import Authenticator
 from core.env import Env
 from core.errors import Refused, Unavailable
 from core.http.server import Request, Response
 from core.observability.audit import Operation
 from core.observability.request_scope import ACTOR, FAILED_ACTOR
-from proxy.audit import OPERATION
-from proxy.authenticator import Authenticator
 from proxy.quota import Quotas
 from proxy.swift import (
     account,

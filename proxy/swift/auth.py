@@ -13,15 +13,17 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
+from core.aws import actions
+from core.aws.audit import OPERATION, name_caller
+from core.aws.authenticator import Authenticator
+from core.aws.caller import ANONYMOUS_IDENTITY, Identity
+from core.aws.condition import UNKNOWN, request_tag_conditions
+from core.aws.condition_values import common_context
+from core.aws.principal import ACCOUNT_PREFIX
 from core.errors import Refused
 from core.http.server import Request, Response
 from core.observability.audit import Operation
 from core.observability.request_scope import ACTOR, FAILED, FAILED_ACTOR, LOGIN, TOKEN, Actor
-from proxy.access import actions
-from proxy.access.condition import UNKNOWN, request_tag_conditions
-from proxy.access.principal import ACCOUNT_PREFIX
-from proxy.audit import OPERATION, name_caller
-from proxy.authenticator import Authenticator
 from proxy.authorization import (
     LISTING_UNKNOWN,
     AccessRequester,
@@ -29,13 +31,11 @@ from proxy.authorization import (
     Context,
     acl_groups,
     authorize,
-    common_context,
     is_restricted,
     with_reauthorization,
     write_context,
 )
 from proxy.bucket_directory import BucketLocation
-from proxy.caller import ANONYMOUS_IDENTITY, Identity
 from proxy.large_objects import AuthorizeRead
 from proxy.snapshot import Snapshot
 from proxy.swift import settings

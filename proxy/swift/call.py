@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from core.aws.accounts import Accounts
+from core.aws.caller import Identity
 from core.env import Env
 from core.http.server import Request
 from core.observability.audit import AUDIT, Operation
-from proxy.accounts import Accounts
 from proxy.authorization import AuthorizationResult
-from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.snapshot import Snapshot
 from proxy.swift.protocol.account_acl import Grant

@@ -15,11 +15,11 @@ from collections.abc import AsyncIterator, Mapping
 from urllib.parse import quote
 
 from core import limits
+from core.aws.audit import name_account
 from core.errors import Refused, RingstackError
 from core.http.multipart_form import Part
 from core.http.server import BodyTruncated, Response
 from core.observability.request_scope import FORM
-from proxy.audit import name_account
 from proxy.notification.rules import POST
 from proxy.notification.selection import name_event
 from proxy.snapshot import Snapshot

@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from core.auth.issuer import Issuer
+from core.aws.audit import name_account
+from core.aws.principal import project_of
 from core.errors import NotFound, RingstackError
 from core.http.server import Response
 from core.observability.request_scope import TEMP_URL
-from proxy.access.principal import project_of
-from proxy.audit import name_account
 from proxy.swift import static_web, tempurl
 from proxy.swift.auth import READS, check_container_rules, unauthorized
 from proxy.swift.call import Call, SignedPrefix

@@ -23,7 +23,7 @@ from urllib.parse import quote, urlsplit
 
 from lxml import etree
 
-from core.auth.sigv4 import UNSIGNED_PAYLOAD, canonical_query, encode_path
+from core.aws.sigv4 import UNSIGNED_PAYLOAD, canonical_query, encode_path
 from ringstack.object_client.connection import Body, Download, Failed, Pool, Response
 from ringstack.object_client.sign import EMPTY_SHA256, Signer
 

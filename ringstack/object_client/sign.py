@@ -13,7 +13,7 @@ import hashlib
 from collections.abc import Mapping
 from typing import Any
 
-from core.auth.s3_signature import Account, authorization
+from core.aws.s3_signature import Account, authorization
 
 EMPTY_SHA256 = hashlib.sha256(b"").hexdigest()
 

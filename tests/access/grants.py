@@ -24,7 +24,7 @@ from computed.db import consoles
 from computed.service import Service as ComputeService
 from computed.tables.server import server
 from core.auth.issuer import Issuer
-from core.auth.s3_signature import Account, signed_url
+from core.aws.s3_signature import Account, signed_url
 from core.errors import Refused, Unavailable
 from core.rpc import queue_events
 from core.sql import rows

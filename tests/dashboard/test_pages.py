@@ -11,7 +11,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from core.auth.s3_signature import FOR_ORIGIN
+from core.aws.s3_signature import FOR_ORIGIN
 from ringstack.dashboard.pages.storage import permissions
 from ringstack.dashboard.pages.storage.object_deletion import DELETE_BATCH_SIZE
 from ringstack.dashboard.pages.storage.objects import TEXT_PREVIEW_BYTES

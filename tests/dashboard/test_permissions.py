@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from core.aws.principal import ANONYMOUS
 from proxy.access.decision import AccessRequest, decide
-from proxy.access.principal import ANONYMOUS
 from proxy.access.public_access_block import ALL, ATTRIBUTE
 from ringstack.dashboard.pages.storage.bucket_access import error_line_suffix
 from ringstack.dashboard.pages.storage.permissions import (

@@ -8,13 +8,13 @@ import re
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from core.aws import policy
+from core.aws.actions import ACTIONS
+from core.aws.condition import KEYS, OPERATORS
+from core.aws.pattern import can_extend_to_match, matches, wildcards
+from core.aws.principal import ANONYMOUS, Principal, canonical_id
 from core.errors import Refused
-from proxy.access import policy
-from proxy.access.actions import ACTIONS
-from proxy.access.condition import KEYS, OPERATORS
 from proxy.access.decision import AccessRequest, decide, needs_object
-from proxy.access.pattern import can_extend_to_match, matches, wildcards
-from proxy.access.principal import ANONYMOUS, Principal, canonical_id
 
 PRINCIPALS = [
     ANONYMOUS,

@@ -7,7 +7,7 @@ import hashlib
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from core.auth.sigv4 import canonical_path
+from core.aws.sigv4 import canonical_path
 from core.errors import Refused
 from proxy.s3 import post_policy, sigv4
 from proxy.s3.operations.copy import parse_copy_source

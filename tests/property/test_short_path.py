@@ -26,13 +26,13 @@ from core.auth.identity import Identity
 from core.auth.identity_client import IdentityLink
 from core.auth.identity_wire import KeyReply
 from core.auth.revocation import USER, Revocation
+from core.aws.authenticator import RpcAuthenticator
 from core.errors import Refused
 from core.http.server import HttpConnection, HttpServer
 from core.installation import Config
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
 from core.observability.request_scope import ACTOR
-from proxy.authenticator import RpcAuthenticator
 from proxy.main import create_router
 from store import object_lock
 from store.cluster_store import ClusterStore

@@ -11,9 +11,9 @@ import pytest
 
 from core.auth.access_rules import AccessRule, permits
 from core.auth.identity import Identity as Verified
+from core.aws.caller import caller_of
 from core.http.server import Body, Request
 from core.real import RealEnv
-from proxy.caller import caller_of
 from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore

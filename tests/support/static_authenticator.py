@@ -10,12 +10,12 @@ from core.auth.identity_wire import PrincipalName
 from core.auth.issuer import Issuer
 from core.auth.token import NONCE_BYTES, decrypt_identity, key_of
 from core.auth.token import encrypt_identity as seal_bearer
+from core.aws.authenticator import Login
+from core.aws.caller import AccessKey, Identity
+from core.aws.principal import project_of
 from core.env import Env
 from core.errors import Refused, Unavailable
 from core.timestamps import TIME_US_MAX
-from proxy.access.principal import project_of
-from proxy.authenticator import Login
-from proxy.caller import AccessKey, Identity
 
 TOKEN_LIFE_US = 86_400_000_000
 

@@ -8,9 +8,10 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 
+from core.aws import policy
 from core.http.server import Response, header_text
 from proxy.access import acl as access_acl
-from proxy.access import ownership, policy, public_access_block
+from proxy.access import ownership, public_access_block
 from proxy.access.acl import Grants
 from proxy.access.ownership import FOREIGN_ATTRIBUTE
 from proxy.access.public_access_block import PublicAccessBlock, public_access_block_of

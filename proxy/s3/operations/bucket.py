@@ -11,10 +11,10 @@ import ipaddress
 import re
 from collections.abc import Mapping
 
+from core.aws.principal import canonical_id
 from core.errors import Conflict, NotFound
 from core.http.server import Response
 from proxy.access import acl, ownership
-from proxy.access.principal import canonical_id
 from proxy.s3 import lifecycle, lifecycle_xml
 from proxy.s3.authorization import require_addressed
 from proxy.s3.call import XML_TYPE, Call, xml_date, xml_response

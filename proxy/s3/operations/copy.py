@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from core.aws.condition import request_tag_conditions
 from core.errors import NotFound, PreconditionFailed
 from core.http.server import Response
-from proxy.access.condition import request_tag_conditions
 from proxy.archive_names import ARCHIVE
 from proxy.bucket_directory import BucketLocation
 from proxy.encryption.bucket_default import default_encryption_of

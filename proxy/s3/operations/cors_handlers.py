@@ -4,7 +4,7 @@ The bucket's rules decide. If it has none, pages of any origin may use presigned
 else, since the URL's holder could use it without a browser.
 
 If it has rules, a presigned URL may still allow one origin, which the signature covers
-(`core.auth.s3_signature.FOR_ORIGIN`). The console uses this to upload to any bucket from any
+(`core.aws.s3_signature.FOR_ORIGIN`). The console uses this to upload to any bucket from any
 address.
 """
 
@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from core.api import cors as any_origin
-from core.auth.s3_signature import FOR_ORIGIN
+from core.aws.s3_signature import FOR_ORIGIN
 from core.errors import RingstackError
 from core.http.server import Request, Response
 from proxy.bucket_directory import BucketDirectory

@@ -20,10 +20,10 @@ from os.path import commonprefix
 from types import MappingProxyType
 from typing import NamedTuple, cast
 
+from core.aws.caller import Identity
 from core.env import Env
 from core.errors import Conflict, NotFound, PreconditionFailed, RingstackError
 from core.observability.request_scope import RequestScope
-from proxy.caller import Identity
 from proxy.notification.selection import BY_LIFECYCLE
 from proxy.quota import Quotas
 from proxy.s3 import lifecycle, storage_class, upload

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Mapping
 from typing import NamedTuple
 
+from core.aws.principal import canonical_id
 from core.http.server import Response
 from proxy.access import ownership
-from proxy.access.principal import canonical_id
 from proxy.s3 import upload
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.listing import KEYS_MAX, NameEncoder, limit_of, name_encoder_of

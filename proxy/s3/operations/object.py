@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from core.aws.condition import request_tag_conditions
 from core.errors import NotFound
 from core.http.server import Response
-from proxy.access.condition import request_tag_conditions
 from proxy.notification.rules import TAGGING_DELETE, TAGGING_PUT
 from proxy.notification.selection import name_event
 from proxy.s3 import encryption, lock_enforcement, metadata, storage_class

@@ -11,11 +11,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import NamedTuple
 from urllib.parse import urlencode, urlsplit
 
+from core.aws.caller import ANONYMOUS_IDENTITY, AccessKeyLookup, Identity
+from core.aws.condition import UNKNOWN, request_tag_conditions
 from core.env import Env
 from core.http.server import Body, Response
-from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.authorization import write_context
-from proxy.caller import ANONYMOUS_IDENTITY, AccessKeyLookup, Identity
 from proxy.notification.rules import POST
 from proxy.notification.selection import name_event
 from proxy.s3 import encryption, lock, metadata, post_policy, storage_class

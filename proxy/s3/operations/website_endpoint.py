@@ -12,10 +12,10 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import quote
 
+from core.aws.caller import ANONYMOUS_IDENTITY, Identity
 from core.errors import NotFound, RingstackError
 from core.http.server import Request, Response
 from proxy.bucket_directory import BucketDirectory, BucketLocation
-from proxy.caller import ANONYMOUS_IDENTITY, Identity
 from proxy.s3 import metadata
 from proxy.s3.authorization import require_addressed
 from proxy.s3.call import Call, xml_response

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from core.aws.principal import canonical_id
 from core.http.server import header_text
 from proxy.access import acl
 from proxy.access.acl import Grant, Grants
-from proxy.access.principal import canonical_id
 from proxy.s3.protocol.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.protocol.xml import Node, document, element
 

@@ -22,14 +22,14 @@ from computed.service import Service as ComputeService
 from computed.tables.server import ServerRow, server
 from core.api.call import ApiRequest, ApiResponse
 from core.auth.identity_wire import KeyReply
+from core.aws.identity_policy import trusts_service
+from core.aws.policy import parse_trust
 from core.errors import Corrupt
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Changes, Connection
 from core.timestamps import format_seconds
 from networkd.tables.network import network
-from proxy.access.identity_policy import trusts_service
-from proxy.access.policy import parse_trust
 from ringstack.services.ec2.mapping.ids import AMI, INSTANCE
 from ringstack.services.ec2.mapping.instance_settings import options_of
 from ringstack.services.ec2.service import Service

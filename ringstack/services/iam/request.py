@@ -15,12 +15,12 @@ from authd.service import Service
 from authd.tables.account import MemberRow
 from core.api.query_protocol import QueryFault
 from core.auth.identity_wire import KeyReply
+from core.aws import policy
+from core.aws.identity_policy import combine_policies
 from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import paging
 from core.sql.database import Connection
-from proxy.access import policy
-from proxy.access.identity_policy import combine_policies
 
 ITEMS_MAX = 1000
 ITEMS_DEFAULT = 100

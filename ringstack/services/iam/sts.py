@@ -14,15 +14,15 @@ from authd.accounts import members, numbers, sessions
 from authd.accounts.sessions import IssuedSession
 from authd.tables.account import MemberRow
 from core.api.query_protocol import QueryFault
+from core.aws.caller import IamAttributes, caller_of
+from core.aws.condition_values import principal_context
+from core.aws.identity_policy import may_assume
+from core.aws.policy import Policy, parse_identity, parse_trust
+from core.aws.principal import ACCOUNT_PREFIX, Principal
 from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows
 from core.timestamps import format_seconds
-from proxy.access.decision import principal_context
-from proxy.access.identity_policy import may_assume
-from proxy.access.policy import Policy, parse_identity, parse_trust
-from proxy.access.principal import ACCOUNT_PREFIX, Principal
-from proxy.caller import IamAttributes, caller_of
 from ringstack.services.iam.names import SHORT_NAME, arn, arn_of
 from ringstack.services.iam.operation import Operation, read_operation
 from ringstack.services.iam.request import IamRequest, Result, invalid

@@ -11,12 +11,12 @@ from functools import partial
 import msgspec
 
 from core.auth.issuer import Issuer
+from core.aws.authenticator import Authenticator
+from core.aws.principal import ACCOUNT_PREFIX, Principal
 from core.decoding import DECODE_ERRORS
 from core.errors import Forbidden, NotFound, OverQuota, Refused, RingstackError
 from core.http.message import Request, Response
 from core.rpc.queue_events import EVENTS_PATH, POST_PATH, BucketEvents, Document
-from proxy.access.principal import ACCOUNT_PREFIX, Principal
-from proxy.authenticator import Authenticator
 from ringstack.services.queues.aws.accounts import AccountDirectory, Arn, parse_arn
 from ringstack.services.queues.aws.authorization import (
     Caller,

@@ -13,6 +13,7 @@ from pathlib import Path
 from core.auth.identity_address import locate_identity_service
 from core.auth.identity_client import IdentityLink
 from core.auth.keyring import load_when_ready
+from core.aws.authenticator import Authenticator, RpcAuthenticator
 from core.installation import Installation, object_url
 from core.observability.metric_catalog import QUEUE_FORWARDED
 from core.observability.metrics import Metrics
@@ -24,7 +25,6 @@ from core.rpc.mtls import Trust
 from core.rpc.queue_client import DAEMON, QueueClient
 from core.rpc.queue_server import QueueCalls
 from core.runtime import daemon
-from proxy.authenticator import Authenticator, RpcAuthenticator
 from proxy.encryption.master_keys import FileMasterKeys
 from ringstack.services.queues import usage
 from ringstack.services.queues.delivery.worker import DeliveryWorker

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Protocol
 
+from core.aws.audit import OPERATION
 from core.http.client import Reply
 from core.http.message import Request, Response
 from core.observability.audit import AUDIT
@@ -12,7 +13,6 @@ from core.observability.request_scope import ACTOR, LONG_POLL, PARENT, RequestSc
 from core.rpc import queue_wire as wire
 from core.rpc.queue_client import NotSent, internal_call, reply_of
 from core.rpc.queue_logs import LOGS_PATH
-from proxy.audit import OPERATION
 from ringstack.services.queues.peers import Peers
 from ringstack.services.queues.repair import RepairApi
 from ringstack.services.queues.service import SERVE_LOCALLY, OwnedElsewhere, QueueService

@@ -8,10 +8,10 @@ import logging
 import sqlalchemy as sa
 
 from core.api.fault import Fault
+from core.aws.principal import ACCOUNT_PREFIX
 from core.errors import Refused, Unavailable
 from core.sql import rows
 from core.sql.database import Connection
-from proxy.access.principal import ACCOUNT_PREFIX
 from proxy.s3 import upload_cleanup, upload_journal
 from ringstack.services.spark import capacity
 from ringstack.services.spark.decisions import Facts, Step, decide, failure

@@ -8,11 +8,11 @@ from authd.accounts import members
 from authd.service import RoleGrant
 from authd.tables.account import MemberRow
 from core.auth.issuer import Issuer
+from core.aws.identity_policy import trusts_service
+from core.aws.policy import parse_trust
 from core.sql import rows
 from core.sql.database import Connection
 from core.timestamps import SECOND_US
-from proxy.access.identity_policy import trusts_service
-from proxy.access.policy import parse_trust
 from ringstack.services.managed_guests.agent.spark_state import Credentials
 from ringstack.services.spark.service import Service
 from ringstack.services.spark.tables import RunRow, job_run

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, cast
 
+from core.aws.caller import Identity
 from core.env import Env
 from core.http.client import Reply
 from core.http.message import Request, Response
 from core.rpc.queue_client import QueueClient
-from proxy.caller import Identity
 from ringstack.services.orchestration.messaging import DaemonClient
 from ringstack.services.queues.sns.api import SnsApi
 from ringstack.services.queues.sqs.api import SqsApi

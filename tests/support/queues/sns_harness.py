@@ -26,10 +26,10 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPublicKey
 from urllib3 import HTTPResponse
 
 from core.auth.identity import Identity as Verified
+from core.aws.caller import IamAttributes, caller_of
 from core.http.client import Reply
 from core.http.message import Request, Response
 from core.rpc.service_server import read_response_body
-from proxy.caller import IamAttributes, caller_of
 from ringstack.services.queues.delivery.webhooks import Webhook
 from ringstack.services.queues.delivery.worker import DeliveryWorker
 from ringstack.services.queues.engine.payload import Payload

@@ -12,9 +12,9 @@ from botocore import auth, awsrequest, loaders, model, parsers, serialize
 from botocore.credentials import Credentials
 from botocore.exceptions import ClientError
 
+from core.aws.caller import AccessKey, IamAttributes, Identity
 from core.env import Env
 from core.http.message import Request
-from proxy.caller import AccessKey, IamAttributes, Identity
 from ringstack.services.queues.sqs.api import SqsApi
 from ringstack.services.queues.sqs.move_tasks import MoveWorker
 from tests.support.queues.queue_engine import QueueRing
@@ -73,7 +73,7 @@ class SqsHarness:
     def client(
         self, project: str = "own", user: str = "alice", policies: Any = None, **fields: Any
     ) -> SqsClient:
-        """Return the client of a new key. `fields` are those of `proxy.caller.Identity`."""
+        """Return the client of a new key. `fields` are those of `core.aws.caller.Identity`."""
         access = f"key{len(self.authenticator.keys)}"
         identity = Identity(user, f"AUTH_{project}", iam=IamAttributes(policies), **fields)
         self.authenticator.keys[access] = AccessKey(SECRET, identity)

@@ -16,13 +16,13 @@ from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.auth.identity_client import IdentityLink
 from core.auth.issuer import Issuer
+from core.aws.authenticator import RpcAuthenticator
 from core.env import Env
 from core.errors import Unavailable
 from core.http.client import Reply
 from core.http.server import Request
 from core.observability.metrics import Metrics
 from core.rpc.service_server import read_response_body
-from proxy.authenticator import RpcAuthenticator
 from proxy.encryption.master_keys import FixedMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.router import Router
@@ -41,7 +41,7 @@ POLICIES = (
 class DirectLink:
     """An in-process replacement for `core.auth.identity_client.IdentityLink`.
 
-    It has the methods that `proxy.authenticator.RpcAuthenticator` uses.
+    It has the methods that `core.aws.authenticator.RpcAuthenticator` uses.
     """
 
     def __init__(self, identity_service: Service) -> None:

@@ -14,7 +14,7 @@ from core.auth.access_rules import permits
 from core.auth.authenticator import Authenticator
 from core.auth.issuer import Issuer
 from core.auth.key_scope import STACK_USER_DOMAIN_ID
-from proxy.authenticator import RpcAuthenticator
+from core.aws.authenticator import RpcAuthenticator
 from tests.support.services.identity_harness import IdentityHarness
 
 PASSWORD = "rsw1.password"

@@ -9,7 +9,7 @@ from botocore.credentials import Credentials
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from core.auth.sigv4 import canonical_query, encode_path
+from core.aws.sigv4 import canonical_query, encode_path
 from ringstack.object_client.sign import EMPTY_SHA256, Signer
 
 HOST = "127.0.0.1:8080"

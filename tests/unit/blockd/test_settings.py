@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from core.auth.s3_signature import Account, headers_for, path_of, signed_url
-from core.auth.sigv4 import canonical_query
+from core.aws.s3_signature import Account, headers_for, path_of, signed_url
+from core.aws.sigv4 import canonical_query
 from core.settings.block_storage import BlockStorageSettings
 
 TARGET = (

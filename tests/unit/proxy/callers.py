@@ -8,11 +8,11 @@ from typing import NamedTuple
 from urllib.parse import parse_qsl
 
 from core.auth.identity import Identity as Verified
+from core.aws.caller import AccessKey, Identity
 from core.http.server import Request
 from core.real import RealEnv
 from proxy.archiving_store import ArchivingStore
 from proxy.bucket_directory import BucketDirectory
-from proxy.caller import AccessKey, Identity
 from proxy.s3.app import S3Api
 from proxy.swift.app import SwiftApi
 from ring.policy import Policy

@@ -12,10 +12,10 @@ import time
 from typing import NamedTuple
 from urllib.parse import parse_qsl
 
+from core.aws.caller import AccessKey, IamAttributes
 from core.http.server import Body, Request
 from core.real import RealEnv
 from proxy.archiving_store import ArchivingStore
-from proxy.caller import AccessKey, IamAttributes
 from proxy.s3.app import S3Api
 from proxy.swift.app import SwiftApi
 from ring.policy import Policy

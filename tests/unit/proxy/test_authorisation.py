@@ -9,7 +9,7 @@ import asyncio
 
 import pytest
 
-from proxy.access.principal import canonical_id
+from core.aws.principal import canonical_id
 from proxy.large_objects import Segment, encode_manifest
 from store.record import Draft, ObjectName
 from tests.unit.proxy.callers import (

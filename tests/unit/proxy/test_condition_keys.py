@@ -10,9 +10,9 @@ import hashlib
 
 import pytest
 
+from core.aws import condition, policy
+from core.aws.principal import canonical_id
 from core.errors import Refused
-from proxy.access import condition, policy
-from proxy.access.principal import canonical_id
 from tests.unit.proxy.harness import allow, completion_body, deny, policy_document
 
 GRANTEE = f"id={canonical_id('AUTH_partner')}"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from proxy.access.principal import canonical_id
+from core.aws.principal import canonical_id
 from proxy.s3.protocol.route import OBJECT, OPERATIONS
 from tests.unit.proxy.callers import create_store, policy
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from proxy.access.principal import canonical_id
+from core.aws.principal import canonical_id
 from tests.unit.proxy.callers import OWNER_ACCOUNT
 from tests.unit.proxy.harness import BOUNDARY_TYPE, allow, deny, form
 

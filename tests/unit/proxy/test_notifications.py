@@ -11,9 +11,9 @@ import pytest
 
 from core.auth.identity import Identity as Verified
 from core.auth.identity_wire import PrincipalName
+from core.aws.caller import AccessKey, caller_of
 from core.observability.request_scope import RequestScope
 from proxy.archive_names import ARCHIVE
-from proxy.caller import AccessKey, caller_of
 from proxy.expirer import expire_device
 from proxy.notification import rules
 from proxy.notification.backlog_report import backlog_samples

@@ -9,13 +9,13 @@ from email.utils import formatdate
 
 import pytest
 
+from core.aws.authenticator import Login
+from core.aws.caller import AccessKey
 from core.errors import Bug, Corrupt
 from core.http.server import Request, Response
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
 from core.real import RealEnv
-from proxy.authenticator import Login
-from proxy.caller import AccessKey
 from proxy.router import Router, is_swift
 from proxy.s3.app import S3Api
 from proxy.swift.app import SwiftApi

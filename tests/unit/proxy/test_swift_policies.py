@@ -8,8 +8,8 @@ import json
 import pytest
 
 from core.auth.identity import Identity as Verified
+from core.aws.caller import Identity
 from core.http.server import Request
-from proxy.caller import Identity
 from proxy.large_objects import DLO
 from store.record import Draft, ObjectName
 from tests.unit.proxy.callers import CALLERS, HOST, OWNER_ACCOUNT, Store, create_store, policy

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from core.auth.identity import Identity
-from proxy.caller import AccessKey, IamAttributes
+from core.aws.caller import AccessKey, IamAttributes
 from proxy.s3 import upload_cleanup, upload_journal
 from proxy.s3.upload_cleanup import abort_uploads_of
 from store.record import PARTS, ListQuery

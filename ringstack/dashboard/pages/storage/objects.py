@@ -8,7 +8,7 @@ import re
 from typing import NamedTuple
 from urllib.parse import quote
 
-from core.auth.s3_signature import Account
+from core.aws.s3_signature import Account
 from core.errors import NotFound, Refused, Unavailable
 from core.http.message import Response
 from ringstack.dashboard import login

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from core.auth.s3_signature import FOR_ORIGIN, Account, path_of, signed_url
+from core.aws.s3_signature import FOR_ORIGIN, Account, path_of, signed_url
 from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from core.http.message import Response

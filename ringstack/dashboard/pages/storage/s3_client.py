@@ -13,7 +13,7 @@ from xml.sax.saxutils import escape
 
 from lxml import etree
 
-from core.auth.s3_signature import Account, path_of, signed_url
+from core.aws.s3_signature import Account, path_of, signed_url
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from core.http.client import Reply
 from ringstack.dashboard.pages.identity.key_client import create_key, list_own_keys

@@ -9,7 +9,7 @@ from __future__ import annotations
 import datetime as dt
 from typing import NamedTuple
 
-from core.auth.s3_signature import Account, path_of, signed_url_v2
+from core.aws.s3_signature import Account, path_of, signed_url_v2
 from ringstack.dashboard.form_values import is_number
 from ringstack.dashboard.pages.storage.presigning import presigned_get_url
 from ringstack.dashboard.request_context import PageRequest

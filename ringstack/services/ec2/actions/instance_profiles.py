@@ -9,12 +9,12 @@ from authd.tables.account import MemberRow
 from core.api.app import SIGNER
 from core.api.call import ApiRequest
 from core.api.signed_query import CONTEXT
+from core.aws.caller import IamAttributes, caller_of
+from core.aws.condition_values import principal_context
+from core.aws.identity_policy import may_assume
+from core.aws.policy import parse_trust
 from core.errors import NotFound, Refused
 from core.json_types import JsonObject
-from proxy.access.decision import principal_context
-from proxy.access.identity_policy import may_assume
-from proxy.access.policy import parse_trust
-from proxy.caller import IamAttributes, caller_of
 from ringstack.services.ec2.actions.base import LISTING, Action, Ec2Request
 from ringstack.services.ec2.mapping import instance_settings, records, resources
 from ringstack.services.ec2.mapping.ids import INSTANCE, Kind

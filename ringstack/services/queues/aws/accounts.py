@@ -6,8 +6,8 @@ import re
 from typing import NamedTuple
 
 from core.auth.identity_wire import PrincipalName
-from proxy.access.principal import ACCOUNT_PREFIX
-from proxy.accounts import Accounts
+from core.aws.accounts import Accounts
+from core.aws.principal import ACCOUNT_PREFIX
 
 CACHE_ENTRIES_MAX = 10_000
 ACCOUNT_NUMBER = re.compile(r"[0-9]{12}")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 
+from core.aws.audit import OPERATION
 from core.http.message import Request
 from core.observability.audit import Operation
-from proxy.audit import OPERATION
 from ringstack.services.queues.aws.accounts import Arn
 
 _UNAUDITED = re.compile(r"Get|List|Publish|(Send|Receive|Delete|Change)Message")

@@ -13,18 +13,18 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from core.api.query_protocol import QueryFault
-from core.auth import sigv4
-from core.auth.ec2_signature import authorization_fields
+from core.aws import sigv4
+from core.aws.authenticator import Authenticator
+from core.aws.caller import Identity
+from core.aws.condition_values import common_context
+from core.aws.ec2_signature import authorization_fields
+from core.aws.pattern import Context
+from core.aws.principal import ACCOUNT_PREFIX
 from core.env import Env
 from core.errors import Refused
 from core.http.message import Request
 from core.observability import request_scope
 from core.observability.request_scope import ACTOR, FAILED_ACTOR, actor_of
-from proxy.access.pattern import Context
-from proxy.access.principal import ACCOUNT_PREFIX
-from proxy.authenticator import Authenticator
-from proxy.authorization import common_context
-from proxy.caller import Identity
 from ringstack.services.queues.aws.authorization import Caller
 from ringstack.services.queues.aws.protocol import query_pairs
 

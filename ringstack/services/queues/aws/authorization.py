@@ -17,13 +17,13 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from core.api.query_protocol import QueryFault
-from proxy.access import identity_policy, policy
-from proxy.access.condition import RESOURCE_TAG, tag_conditions
-from proxy.access.decision import principal_context
-from proxy.access.pattern import Context
-from proxy.access.principal import Principal
-from proxy.access.statement import Statement
-from proxy.accounts import Accounts
+from core.aws import identity_policy, policy
+from core.aws.accounts import Accounts
+from core.aws.condition import RESOURCE_TAG, tag_conditions
+from core.aws.condition_values import principal_context
+from core.aws.pattern import Context
+from core.aws.principal import Principal
+from core.aws.statement import Statement
 
 POLICY = "Policy"
 # The attribute with the IDs that the policy's user and role names had when it was submitted.

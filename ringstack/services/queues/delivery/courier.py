@@ -11,10 +11,10 @@ import msgspec
 from msgspec.structs import replace
 
 from core.auth.issuer import Issuer
+from core.aws.authenticator import Authenticator
 from core.errors import OverQuota, Refused, RingstackError, Unavailable
 from core.http.external_client import GuardedClient
 from core.http.ssrf import parse_url
-from proxy.authenticator import Authenticator
 from ringstack.services.queues.aws.accounts import AccountDirectory, Arn, parse_arn
 from ringstack.services.queues.delivery import outbox, webhooks
 from ringstack.services.queues.delivery.outbox import Delivery

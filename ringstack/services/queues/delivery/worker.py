@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 import logging
 
+from core.aws.authenticator import Authenticator
 from core.errors import RingstackError
-from proxy.authenticator import Authenticator
 from ringstack.services.queues.delivery import outbox
 from ringstack.services.queues.delivery.courier import Courier, Post
 from ringstack.services.queues.delivery.slots import Slots

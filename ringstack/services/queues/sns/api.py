@@ -8,9 +8,9 @@ from typing import Any
 
 from core.api.query_protocol import QueryFault
 from core.auth.issuer import Issuer
+from core.aws.authenticator import Authenticator
 from core.errors import OverQuota, RingstackError
 from core.http.message import Request, Response
-from proxy.authenticator import Authenticator
 from ringstack.services.queues.aws import audit
 from ringstack.services.queues.aws.accounts import AccountDirectory, Arn, parse_arn
 from ringstack.services.queues.aws.authentication import SignatureVerifier

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable, Sequence
 from weakref import WeakValueDictionary
 
+from core.aws.authenticator import Authenticator
 from core.errors import NotFound, Unavailable
-from proxy.authenticator import Authenticator
 from ringstack.services.queues.aws.accounts import AccountDirectory, Arn
 from ringstack.services.queues.engine import identifiers
 from ringstack.services.queues.engine.records import Topic

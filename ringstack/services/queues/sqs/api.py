@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from core.api.query_protocol import QueryFault
+from core.aws.authenticator import Authenticator
 from core.errors import RingstackError
 from core.http.message import Request, Response
-from proxy.authenticator import Authenticator
 from ringstack.services.queues.aws import audit
 from ringstack.services.queues.aws.accounts import AccountDirectory
 from ringstack.services.queues.aws.authentication import SignatureVerifier

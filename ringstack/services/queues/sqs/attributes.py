@@ -13,9 +13,9 @@ import msgspec
 from msgspec.structs import replace
 
 from core.api.query_protocol import QueryFault
+from core.aws.accounts import Accounts
 from core.decoding import DECODE_ERRORS
 from core.errors import Refused
-from proxy.accounts import Accounts
 from ringstack.services.queues.aws.accounts import Arn, parse_arn
 from ringstack.services.queues.aws.authorization import POLICY, PRINCIPAL_IDS, policy_attributes
 from ringstack.services.queues.engine import messages, queues

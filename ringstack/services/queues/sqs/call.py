@@ -6,8 +6,8 @@ import re
 from typing import NamedTuple
 
 from core.api.query_protocol import QueryFault
+from core.aws.accounts import Accounts
 from core.http.message import Request
-from proxy.accounts import Accounts
 from ringstack.services.queues.aws import audit
 from ringstack.services.queues.aws.accounts import AccountDirectory, Arn
 from ringstack.services.queues.aws.authorization import Caller, Resource, access_denied, authorize

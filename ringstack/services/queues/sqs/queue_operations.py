@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from core.api.query_protocol import QueryFault
-from proxy.access.policy import POLICY_BYTES_MAX
+from core.aws.policy import POLICY_BYTES_MAX
 from ringstack.services.queues.aws.authorization import POLICY, PRINCIPAL_IDS
 from ringstack.services.queues.aws.protocol import invalid_value
 from ringstack.services.queues.aws.tags import merge_tags

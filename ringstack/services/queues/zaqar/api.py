@@ -20,17 +20,17 @@ from core.api.fault import JSON, Fault, unauthorized
 from core.api.route import OWN, PUBLIC, Route, RouteTable, decode_segment
 from core.auth.access_rules import permits
 from core.auth.key_scope import STACK_USER_ROLE
+from core.aws.audit import OPERATION, name_account, name_caller
+from core.aws.authenticator import Authenticator
+from core.aws.caller import Identity
+from core.aws.condition_values import common_context
+from core.aws.principal import ACCOUNT_PREFIX, Principal
 from core.cooperative_yield import yield_to_others
 from core.errors import Corrupt, Forbidden, NotFound, OverQuota, Refused, Unavailable
 from core.http.message import Request, Response, with_retry_after
 from core.observability import audit, request_scope
 from core.observability.audit import canonical_path
 from core.timestamps import TIME_US_MAX
-from proxy.access.principal import ACCOUNT_PREFIX, Principal
-from proxy.audit import OPERATION, name_account, name_caller
-from proxy.authenticator import Authenticator
-from proxy.authorization import common_context
-from proxy.caller import Identity
 from ringstack.services.queues.aws import authorization
 from ringstack.services.queues.aws.accounts import Arn
 from ringstack.services.queues.engine import queues, subscriptions

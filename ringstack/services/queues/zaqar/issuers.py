@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from core.auth.issuer import Issuer
+from core.aws.authenticator import Authenticator
 from core.timestamps import parse_time
-from proxy.authenticator import Authenticator
 from ringstack.services.queues.zaqar.call import not_found
 from ringstack.services.queues.zaqar.signed_urls import Grant, issuer_in, rejected
 

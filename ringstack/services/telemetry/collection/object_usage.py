@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proxy.access.principal import ACCOUNT_PREFIX
+from core.aws.principal import ACCOUNT_PREFIX
 from ringstack.services.telemetry.service import BUCKETS_MAX, Account
 from store.contract import Store
 from store.record import ListQuery

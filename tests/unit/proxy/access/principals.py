@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 
+from core.aws.principal import ANONYMOUS, Principal
 from proxy.access.decision import AccessRequest, decide
-from proxy.access.principal import ANONYMOUS, Principal
 
 OWNER = Principal("AUTH_own", "id-olga", "olga", operator=True, reader=True)
 READER = Principal("AUTH_own", "id-rita", "rita", reader=True)

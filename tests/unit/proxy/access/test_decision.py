@@ -6,9 +6,9 @@ import json
 
 import pytest
 
+from core.aws.principal import canonical_id
 from proxy.access import acl
 from proxy.access.decision import decide, needs_object
-from proxy.access.principal import canonical_id
 from tests.unit.proxy.access.principals import (
     ADMINISTRATOR,
     ANONYMOUS_USER,

@@ -9,11 +9,11 @@ import json
 
 import pytest
 
+from core.aws.identity_policy import may_assume
+from core.aws.policy import parse_identity, parse_trust
+from core.aws.principal import Principal
 from core.errors import Refused
 from proxy.access.decision import decide, needs_object
-from proxy.access.identity_policy import may_assume
-from proxy.access.policy import parse_identity, parse_trust
-from proxy.access.principal import Principal
 from tests.unit.proxy.access.principals import (
     OWNER,
     READER,

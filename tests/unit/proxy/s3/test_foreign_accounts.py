@@ -8,8 +8,8 @@ import json
 
 import pytest
 
-from core.auth.s3_signature import FOR_ORIGIN
-from proxy.caller import AccessKey, Identity
+from core.aws.caller import AccessKey, Identity
+from core.aws.s3_signature import FOR_ORIGIN
 from tests.unit.proxy.s3.signer import NONE, UNSIGNED, Signer
 
 

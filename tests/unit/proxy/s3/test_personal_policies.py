@@ -9,7 +9,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from proxy.caller import AccessKey, IamAttributes, Identity
+from core.aws.caller import AccessKey, IamAttributes, Identity
 from tests.unit.proxy.s3.s3_harness import S3Harness
 
 ACCESS, SECRET = "AKIAEXAMPLE0000BOB00", "secret"

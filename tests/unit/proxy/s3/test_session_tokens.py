@@ -10,7 +10,7 @@ import requests
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from proxy.caller import AccessKey
+from core.aws.caller import AccessKey
 from tests.unit.proxy.s3.s3_harness import S3Harness
 
 ACCESS, SECRET, TOKEN = "ASIAEXAMPLE00000000A", "temporary/secret+", "sealed+/="

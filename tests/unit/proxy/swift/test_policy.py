@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from proxy.access.principal import canonical_id
+from core.aws.principal import canonical_id
 from tests.support.static_authenticator import Claims, seal
 
 

@@ -11,7 +11,7 @@ import pytest
 from authd.assignment.owners import roles_of
 from authd.identity_api import IdentityAPI
 from core.auth.authenticator import Authenticator
-from proxy.caller import caller_of
+from core.aws.caller import caller_of
 from tests.support.services.identity_harness import IdentityHarness
 
 

@@ -7,9 +7,9 @@ import json
 import pytest
 from botocore.exceptions import ClientError
 
-from proxy.access.principal import canonical_id
+from core.aws.caller import Identity
+from core.aws.principal import canonical_id
 from proxy.bucket_directory import BucketDirectory
-from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.s3.call import Call
 from proxy.s3.operations import access

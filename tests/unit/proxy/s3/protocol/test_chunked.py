@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from core.auth.sigv4 import signing_key
+from core.aws.sigv4 import signing_key
 from proxy.s3.protocol import chunked
 from proxy.s3.protocol.chunked import Decoder, SignatureChain
 from proxy.s3.protocol.errors import S3Error

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from botocore.exceptions import ClientError
 
-from core.auth.s3_signature import FOR_ORIGIN, Account, path_of, signed_url
+from core.aws.s3_signature import FOR_ORIGIN, Account, path_of, signed_url
 from proxy.s3.protocol import cors
 from proxy.s3.protocol.cors import CorsRequest, Rule
 from proxy.s3.protocol.errors import S3Error

@@ -8,7 +8,7 @@ import pytest
 
 from authd.accounts import sessions
 from authd.credential.access_keys import get_key_holder
-from proxy.access.condition import KEYS
+from core.aws.condition import KEYS
 from tests.support.services.iam_harness import IamHarness, Key, document_of
 from tests.unit.ringstack.services.iam.iam_resources import (
     create_manager,

@@ -14,7 +14,7 @@ from botocore.credentials import Credentials
 
 from core.auth.identity import Identity as Verified
 from core.auth.key_scope import scope_policy
-from proxy.caller import AccessKey, Identity, caller_of
+from core.aws.caller import AccessKey, Identity, caller_of
 from ringstack.services.queues.aws.authorization import Resource, Source, may_deliver
 from ringstack.services.queues.aws.message_attributes import attributes_md5
 from ringstack.services.queues.engine.payload import Attribute

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 
 from core.auth.access_rules import AccessRule
 from core.auth.identity import Identity as Verified
+from core.aws.caller import IamAttributes, caller_of
 from core.http.message import Request
-from proxy.caller import IamAttributes, caller_of
 from ringstack.services.queues.zaqar.api import ZaqarApi
 from ringstack.services.queues.zaqar.queue_operations import PATCH_TYPE
 from tests.support.queues.queue_engine import QueueRing

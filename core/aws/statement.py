@@ -6,10 +6,10 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from proxy.access.actions import ACTIONS
-from proxy.access.condition import Condition, all_of, any_of, negate
-from proxy.access.pattern import Context, Template, matches
-from proxy.access.principal import Principal, canonical_id, project_of
+from core.aws.actions import ACTIONS
+from core.aws.condition import Condition, all_of, any_of, negate
+from core.aws.pattern import Context, Template, matches
+from core.aws.principal import Principal, canonical_id, project_of
 
 _USER_ID = re.compile(r"[0-9a-f]{32}([0-9a-f]{32})?\Z")
 

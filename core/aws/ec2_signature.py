@@ -17,8 +17,8 @@ from datetime import datetime
 from typing import NamedTuple
 from urllib.parse import quote
 
-from core.auth import sigv4
-from core.auth.sigv4 import ALGORITHM, SKEW_MAX_S
+from core.aws import sigv4
+from core.aws.sigv4 import ALGORITHM, SKEW_MAX_S
 from core.errors import Refused
 
 

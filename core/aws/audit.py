@@ -6,12 +6,10 @@ Object writes are only in the access log.
 
 from __future__ import annotations
 
+from core.aws.caller import Identity
+from core.aws.principal import ACCOUNT_PREFIX
 from core.http.message import Request
-from core.observability.audit import AUDIT, Operation
 from core.observability.request_scope import ACTOR, Actor, actor_of
-from proxy.access.principal import ACCOUNT_PREFIX
-from proxy.caller import Identity
-from proxy.traffic import BUCKET_CONTEXT_KEY
 
 OPERATION = "operation"  # Request context key for the `Operation` to record.
 
@@ -27,12 +25,3 @@ def name_caller(request: Request, identity: Identity, auth: str) -> None:
 def name_account(request: Request, account: str, auth: str) -> None:
     """Name the project whose key has signed a temporary URL or a form. These have no user."""
     request.context[ACTOR] = Actor(auth, project_id=account.removeprefix(ACCOUNT_PREFIX))
-
-
-def record_marked(request: Request, status: int, time_us: int) -> None:
-    """Record the audit event of a finished request that has an `OPERATION`."""
-    operation: Operation = request.context[OPERATION]
-    account, _ = request.context.get(BUCKET_CONTEXT_KEY, ("", ""))
-    if operation.api == "s3" and account:
-        operation = operation._replace(resource=f"{account}/{operation.resource}")
-    AUDIT.record_request(request, operation, status, time_us)

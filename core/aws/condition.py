@@ -20,7 +20,7 @@ from decimal import Decimal
 from typing import Any, NamedTuple, Protocol
 from urllib.parse import parse_qsl
 
-from proxy.access.pattern import ANY, ONE, Context, Template, matches, parse_template
+from core.aws.pattern import ANY, ONE, Context, Template, matches, parse_template
 
 KEYS = frozenset(
     {

@@ -8,12 +8,12 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import NamedTuple
 
+from core.aws.actions import ASSUME_ROLE
+from core.aws.pattern import Context
+from core.aws.policy import Policy, check_cost, parse_identity
+from core.aws.principal import Principal
 from core.errors import Refused
 from core.limits import KIB
-from proxy.access.actions import ASSUME_ROLE
-from proxy.access.pattern import Context
-from proxy.access.policy import Policy, check_cost, parse_identity
-from proxy.access.principal import Principal
 
 # Limit for all of a principal's policies together, because every request evaluates them all.
 CHARS_MAX = 128 * KIB

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from proxy.access.pattern import matches, wildcards
+from core.aws.pattern import matches, wildcards
 
 SERVICE = "service"
 BUCKET = "bucket"

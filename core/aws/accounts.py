@@ -6,11 +6,11 @@ from typing import Protocol
 
 from core.auth.identity_wire import PrincipalName
 from core.auth.issuer import Issuer
-from proxy.access.principal import PrincipalIds
+from core.aws.principal import PrincipalIds
 
 
 class Accounts(Protocol):
-    """The part of `proxy.authenticator.Authenticator` that access checks use."""
+    """The part of `core.aws.authenticator.Authenticator` that access checks use."""
 
     async def domain_of(self, account: str) -> str:
         """Return the domain ID of an account's project, or "" if there is none.

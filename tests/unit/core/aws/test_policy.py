@@ -6,10 +6,10 @@ import json
 
 import pytest
 
+from core.aws import policy
+from core.aws.pattern import can_extend_to_match, matches, wildcards
+from core.aws.principal import Principal, canonical_id
 from core.errors import Refused
-from proxy.access import policy
-from proxy.access.pattern import can_extend_to_match, matches, wildcards
-from proxy.access.principal import Principal, canonical_id
 from proxy.access.public_policy import is_public
 from tests.unit.proxy.access.principals import (
     ANONYMOUS_USER,

@@ -23,12 +23,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from core.auth.identity_wire import PrincipalName
-from core.errors import Refused
-from core.limits import KIB
-from proxy.access import condition
-from proxy.access.actions import ALL_ACTIONS, BUCKET, OBJECT, ROLE, matching_actions
-from proxy.access.condition import Condition
-from proxy.access.pattern import (
+from core.aws import condition
+from core.aws.actions import ALL_ACTIONS, BUCKET, OBJECT, ROLE, matching_actions
+from core.aws.condition import Condition
+from core.aws.pattern import (
     ONE,
     Context,
     Template,
@@ -36,8 +34,10 @@ from proxy.access.pattern import (
     matches,
     parse_template,
 )
-from proxy.access.principal import Principal, PrincipalIds, project_of
-from proxy.access.statement import Principals, Statement
+from core.aws.principal import Principal, PrincipalIds, project_of
+from core.aws.statement import Principals, Statement
+from core.errors import Refused
+from core.limits import KIB
 
 ATTRIBUTE = "s3:policy"
 # The IDs that the policy's principal names resolved to on submission.

@@ -14,7 +14,7 @@ from core.auth.access_rules import AccessRule
 from core.auth.identity import Identity as Verified
 from core.auth.issuer import Issuer
 from core.auth.key_scope import MEMBER_ROLES, OPERATOR_ROLES, READER_ROLES
-from proxy.access.principal import ACCOUNT_PREFIX, Principal
+from core.aws.principal import ACCOUNT_PREFIX, Principal
 
 RESELLER_ROLE = "ResellerAdmin"
 SYSTEM_OWNER_ROLES = frozenset({"admin"})
@@ -22,7 +22,7 @@ SYSTEM_READER_ROLES = frozenset({"admin", "manager", "member", "reader"})
 
 
 class IamAttributes(NamedTuple):
-    """A caller's IAM attributes, with the same fields as in `proxy.access.principal`."""
+    """A caller's IAM attributes, with the same fields as in `core.aws.principal`."""
 
     policies: tuple[tuple[str, ...], ...] | None = None
     role: str = ""

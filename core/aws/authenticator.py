@@ -16,10 +16,10 @@ from core.auth.identity_client import IdentityLink
 from core.auth.identity_wire import KeyReply, PrincipalName
 from core.auth.issuer import SHARED_FORMAT, Issuer
 from core.auth.key_scope import STACK_USER_DOMAIN_ID, buckets_in
+from core.aws.accounts import Accounts
+from core.aws.caller import NO_IAM_ATTRIBUTES, AccessKey, IamAttributes, Identity, caller_of
+from core.aws.principal import ACCOUNT_PREFIX, PrincipalIds
 from core.timestamps import TIME_US_MAX
-from proxy.access.principal import ACCOUNT_PREFIX, PrincipalIds
-from proxy.accounts import Accounts
-from proxy.caller import NO_IAM_ATTRIBUTES, AccessKey, IamAttributes, Identity, caller_of
 
 SERVICE_TYPE = "object-store"
 CONVERTED_MAX = 1024

@@ -15,8 +15,8 @@ from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import urlencode
 
-from core.auth import sigv4
-from core.auth.sigv4 import ALGORITHM
+from core.aws import sigv4
+from core.aws.sigv4 import ALGORITHM
 
 # Query parameter that lets pages of this origin use the URL, regardless of the bucket's CORS rules.
 FOR_ORIGIN = "x-for-origin"
