@@ -38,7 +38,6 @@ from core.runtime import daemon
 from proxy import expirer
 from proxy.archiving_store import ArchivingStore
 from proxy.encryption.bucket_default import BucketEncryption
-from proxy.encryption.master_keys import FileMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.iam_relay import IamRelay
 from proxy.notification.backlog_report import backlog_samples
@@ -56,6 +55,7 @@ from store.cached_read import CachedReads
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from store.contract import Store
+from store.master_keys import FileMasterKeys, StoredKeys
 from store.register.record_cache import RecordCache
 from store.shards import ShardLimits
 

@@ -10,8 +10,6 @@ authenticate it.
 
 from __future__ import annotations
 
-import hashlib
-import hmac
 import itertools
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
@@ -20,20 +18,14 @@ import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from core.auth.key_wrap import NONCE_BYTES, SALT_BYTES, derive_cipher
 from core.errors import Corrupt
 from core.limits import KIB
 
 CHUNK_BYTES = 64 * KIB
 TAG_BYTES = 16
-SALT_BYTES = 16
-NONCE_BYTES = 12
 DATA_KEY_BYTES = 32
 _DOMAIN = b"ringstack body 1"
-
-
-def derive_cipher(key: bytes, domain: bytes, salt: bytes) -> AESGCM:
-    """Derive a cipher for one use of a key, from a domain and a salt."""
-    return AESGCM(hmac.digest(key, domain + salt, hashlib.sha256))
 
 
 def ciphertext_size(size: int) -> int:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
+from core.auth.key_wrap import SALT_BYTES
 from core.env import Env
 from core.errors import Corrupt
 from proxy.encryption import envelope
-from proxy.encryption.chunks import SALT_BYTES, ChunkSequence
+from proxy.encryption.chunks import ChunkSequence
 from proxy.encryption.envelope import (
     EncryptionEnvelope,
     Method,

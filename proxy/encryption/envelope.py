@@ -15,11 +15,13 @@ from functools import lru_cache
 from typing import NamedTuple
 
 import msgspec
-from cryptography.exceptions import InvalidTag
 
+from core.auth.key_wrap import (
+    DEFAULT_KEY_NAME,
+)
 from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
-from proxy.encryption.chunks import DATA_KEY_BYTES, NONCE_BYTES, SALT_BYTES, Layout, derive_cipher
+from proxy.encryption.chunks import DATA_KEY_BYTES, Layout
 from store.record import ObjectName
 
 ATTRIBUTE = "encryption:seal"  # On an object, or on an upload before its object exists.
@@ -31,9 +33,6 @@ HIDDEN = b"attributes"
 _SENSITIVE_PREFIX = (
     "s3:checksum-"  # Prefix of attributes that reveal information about the plaintext.
 )
-_DOMAIN = b"ringstack seal 1"
-# A fixed nonce is safe because each derived key encrypts only once.
-_NONCE = bytes(NONCE_BYTES)
 
 
 class Method(NamedTuple):
@@ -134,24 +133,6 @@ def sensitive_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
 def encode_envelope(envelope: EncryptionEnvelope) -> str:
     """Encode an envelope as an attribute value."""
     return binascii.b2a_base64(_encode(envelope), newline=False).decode()
-
-
-def wrap(key: bytes, secret: bytes, associated_data: bytes, salt: bytes) -> bytes:
-    """Encrypt a secret with a key. `salt` must be random and never reused."""
-    assert len(salt) == SALT_BYTES
-    return salt + derive_cipher(key, _DOMAIN, salt).encrypt(_NONCE, secret, associated_data)
-
-
-def unwrap(key: bytes, wrapped: bytes, associated_data: bytes) -> bytes | None:
-    """Decrypt a wrapped secret. Return None if the key is wrong or any input changed."""
-    salt, rest = wrapped[:SALT_BYTES], wrapped[SALT_BYTES:]
-    try:
-        return derive_cipher(key, _DOMAIN, salt).decrypt(_NONCE, rest, associated_data)
-    except InvalidTag:
-        return None
-
-
-DEFAULT_KEY_NAME = "default"  # The KMS key used when none is named, which is the cluster key.
 
 
 def kms_key_name(key_id: str) -> str:

@@ -6,13 +6,11 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from core.auth.key_wrap import SALT_BYTES
 from core.env import Env
 from core.errors import Refused
 from proxy.encryption import envelope
-from proxy.encryption.chunks import (
-    SALT_BYTES,
-    Layout,
-)
+from proxy.encryption.chunks import Layout
 from proxy.encryption.envelope import (
     CUSTOMER,
     KMS,
@@ -20,7 +18,7 @@ from proxy.encryption.envelope import (
     EncryptionEnvelope,
     Method,
 )
-from proxy.encryption.master_keys import KeyVersions, MasterKeys, NamedKeys, keys_of
+from store.master_keys import KeyVersions, MasterKeys, NamedKeys, keys_of
 from store.record import (
     ObjectName,
 )

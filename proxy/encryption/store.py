@@ -39,9 +39,9 @@ from proxy.encryption.envelope import (
     envelope_of,
 )
 from proxy.encryption.key_wrapper import KeyWrapper, customer_key_binding, key_required
-from proxy.encryption.master_keys import MasterKeys, NamedKeys
 from proxy.encryption.view import Part, SseParameters, View
 from store.contract import Change, Check, Finish, LocalReader, Store
+from store.master_keys import MasterKeys, NamedKeys
 from store.objects.decision import source_changed, source_unchanged_check
 from store.record import (
     PARTS,

@@ -9,12 +9,12 @@ from typing import Any, cast
 
 from core.errors import RingstackError
 from core.settings.queue import QueueSettings
-from proxy.encryption.master_keys import FixedMasterKeys
 from ringstack.services.queues.service import QueueService
 from ringstack.services.queues.storage.payload_cache import PayloadCache
 from ringstack.services.queues.storage.project_log import ACCOUNT
 from sim.cluster import ProxyNode
 from store.log_objects import Objects, StoreObjects
+from store.master_keys import FixedMasterKeys
 
 PROJECT = "project"
 MASTER_KEY = b"k" * 32

@@ -15,10 +15,10 @@ from proxy.archiving_store import ArchivingStore
 from proxy.encryption.bucket_default import ATTRIBUTE as ENCRYPTION
 from proxy.encryption.bucket_default import BucketEncryption, encode_default
 from proxy.encryption.envelope import CUSTOMER, Method
-from proxy.encryption.master_keys import FixedMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.encryption.view import SseParameters
 from store.contract import Store
+from store.master_keys import FixedMasterKeys, StoredKeys
 from store.record import Draft, ListQuery, ObjectName, ObjectRecord
 from tests.contract.stores import A, C, OnStore, expect_error, object_name, on_store, put, read
 

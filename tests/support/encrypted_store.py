@@ -9,9 +9,9 @@ import msgspec
 from core.env import Env
 from proxy.encryption.bucket_default import BucketEncryption
 from proxy.encryption.envelope import ATTRIBUTE
-from proxy.encryption.master_keys import FixedMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from store.contract import Store
+from store.master_keys import FixedMasterKeys, StoredKeys
 from store.record import StoredObject
 
 

@@ -14,20 +14,20 @@ from typing import Any, NamedTuple, TypeVar
 import click
 
 from core.auth import keyring
+from core.auth.key_wrap import DEFAULT_KEY_NAME
 from core.errors import Conflict
 from core.installation import Installation
-from proxy.encryption.envelope import DEFAULT_KEY_NAME
-from proxy.encryption.master_keys import (
-    CLUSTER_KEY_VERSIONS_MAX,
-    FileMasterKeys,
-    NamedKey,
-    StoredKeys,
-)
 from ringstack.cli.cluster.rebalance import query_cluster
 from ringstack.cli.options import data_option, json_option
 from ringstack.noded import key_rotation
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
+from store.master_keys import (
+    CLUSTER_KEY_VERSIONS_MAX,
+    FileMasterKeys,
+    NamedKey,
+    StoredKeys,
+)
 
 T = TypeVar("T")
 

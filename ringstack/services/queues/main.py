@@ -25,7 +25,6 @@ from core.rpc.mtls import Trust
 from core.rpc.queue_client import DAEMON, QueueClient
 from core.rpc.queue_server import QueueCalls
 from core.runtime import daemon
-from proxy.encryption.master_keys import FileMasterKeys
 from ringstack.services.queues import usage
 from ringstack.services.queues.delivery.worker import DeliveryWorker
 from ringstack.services.queues.internal import InternalApi
@@ -39,6 +38,7 @@ from ringstack.services.queues.zaqar.api import ZaqarApi
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from store.log_objects import StoreObjects
+from store.master_keys import FileMasterKeys
 from store.register.record_cache import RecordCache
 
 DEPENDENCY_TIMEOUT_S = 2.0  # Wait at start for the devices and the identity service.

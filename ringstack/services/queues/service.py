@@ -17,7 +17,6 @@ from core.http.client import Reply
 from core.http.message import Request
 from core.jump_safe_clock import JUMP_CONFIRM_S, JumpSafeClock
 from core.settings.queue import QueueSettings
-from proxy.encryption.master_keys import MasterKeys
 from ringstack.services.queues.engine import messages, subscriptions
 from ringstack.services.queues.engine.records import Entry
 from ringstack.services.queues.engine.transaction import Transaction
@@ -29,6 +28,7 @@ from ringstack.services.queues.throttle import Throttle
 from store import shared_log
 from store.concurrent import map_concurrently
 from store.log_objects import Objects
+from store.master_keys import MasterKeys
 
 log = logging.getLogger("ringstack.queue")
 

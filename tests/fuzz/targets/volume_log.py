@@ -18,13 +18,13 @@ import msgspec
 import xxhash
 
 from core.errors import Corrupt, Unavailable
-from proxy.encryption.master_keys import FixedMasterKeys
 from ringstack.services.queues.engine import records as queues
 from ringstack.services.queues.storage.codec import Codec
 from ringstack.services.telemetry.store import entry as points
 from ringstack.services.telemetry.store import manifest
 from sim.env import SimEnv
 from sim.loop import SimLoop
+from store.master_keys import FixedMasterKeys
 from volume.format import checkpoint, entry, state
 from volume.format.block_address import HOLE
 from volume.format.branch import BranchRow

@@ -6,7 +6,6 @@ from typing import Any
 
 from core.env import Env
 from core.settings.queue import QueueSettings
-from proxy.encryption.master_keys import FixedMasterKeys
 from ringstack.services.queues.engine import messages, queues
 from ringstack.services.queues.engine.messages import Outgoing, Received, Sent
 from ringstack.services.queues.engine.payload import Payload, encode_payload
@@ -16,6 +15,7 @@ from ringstack.services.queues.service import QueueService
 from ringstack.services.queues.storage.project import Project
 from ringstack.services.queues.storage.project_log import ACCOUNT
 from store.log_objects import StoreObjects
+from store.master_keys import FixedMasterKeys
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES
 

@@ -23,13 +23,13 @@ from core.http.client import Reply
 from core.http.server import Request
 from core.observability.metrics import Metrics
 from core.rpc.service_server import read_response_body
-from proxy.encryption.master_keys import FixedMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.router import Router
 from proxy.s3.app import S3Api
 from proxy.swift.app import SwiftApi
 from ring.policy import Policy
 from sim.plane.sim_cloud import SilentLog
+from store.master_keys import FixedMasterKeys, StoredKeys
 from tests.model.memory_store import MemoryStore
 
 POLICIES = (

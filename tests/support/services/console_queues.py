@@ -8,12 +8,12 @@ from core.env import Env
 from core.rpc import queue_wire as wire
 from core.rpc.queue_client import QueueClient
 from core.settings.queue import QueueSettings
-from proxy.encryption.master_keys import FixedMasterKeys
 from ringstack.services.queues.main import create_apis
 from ringstack.services.queues.server import QueueServer
 from ringstack.services.queues.service import QueueService
 from ringstack.services.queues.sqs.move_tasks import MoveWorker
 from store.log_objects import StoreObjects
+from store.master_keys import FixedMasterKeys
 from tests.support.services.console_objects import ConsoleObjectStore
 
 

@@ -11,12 +11,12 @@ import struct
 import cramjam
 import msgspec
 
+from core.auth.key_wrap import SALT_BYTES
 from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import Corrupt, Unavailable
-from proxy.encryption.chunks import SALT_BYTES
-from proxy.encryption.master_keys import FINGERPRINT_BYTES, MasterKeys
 from ringstack.services.queues.engine.records import Entry
+from store.master_keys import FINGERPRINT_BYTES, MasterKeys
 
 VERSION = 1
 _HEADER = struct.Struct(f">BQ{FINGERPRINT_BYTES}s")

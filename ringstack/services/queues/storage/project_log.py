@@ -13,13 +13,13 @@ from core.errors import Corrupt, UnknownOutcome
 from core.jump_safe_clock import JUMP_CONFIRM_S, JumpSafeClock
 from core.rpc import queue_wire
 from core.settings.queue import QueueSettings
-from proxy.encryption.master_keys import MasterKeys
 from ringstack.services.queues.engine.records import Entry
 from ringstack.services.queues.engine.state import ProjectState
 from ringstack.services.queues.engine.transaction import Transaction
 from ringstack.services.queues.storage import codec
 from ringstack.services.queues.storage.payload_cache import PayloadCache, Payloads
 from store.log_objects import Objects
+from store.master_keys import MasterKeys
 from store.shared_log import AppendResult, SharedLog, entry_name, entry_number
 
 ACCOUNT = queue_wire.ACCOUNT

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from core.auth.key_wrap import SALT_BYTES
 from core.errors import Corrupt
 from proxy.encryption.chunks import (
     CHUNK_BYTES,
-    SALT_BYTES,
     TAG_BYTES,
     ChunkEncryptor,
     ChunkSequence,

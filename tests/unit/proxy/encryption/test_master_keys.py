@@ -11,7 +11,7 @@ from core.auth import keyring
 from core.errors import Corrupt, PreconditionFailed, Refused, Unavailable
 from core.real import RealEnv
 from proxy.encryption.envelope import kms_key_name
-from proxy.encryption.master_keys import (
+from store.master_keys import (
     CACHE_TTL_US,
     CLUSTER_KEY_VERSIONS_MAX,
     FileMasterKeys,

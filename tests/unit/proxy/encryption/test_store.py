@@ -16,10 +16,10 @@ from proxy.encryption import envelope
 from proxy.encryption.bucket_default import ATTRIBUTE, BucketEncryption, encode_default
 from proxy.encryption.chunks import CHUNK_BYTES
 from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method
-from proxy.encryption.master_keys import FixedMasterKeys, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.encryption.view import SseParameters
 from store.cluster_store import ClusterStore
+from store.master_keys import FixedMasterKeys, StoredKeys
 from store.record import PARTS, UPLOADS, BodyDigest, Draft, ObjectName, PartMark, StoredObject
 from tests.support.local_cluster import LocalCluster
 

@@ -10,7 +10,7 @@ import pytest
 
 from core.real import RealEnv
 from proxy.encryption.bucket_default import BucketEncryption
-from proxy.encryption.master_keys import FixedMasterKeys, StoredKeys
+from store.master_keys import FixedMasterKeys, StoredKeys
 from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.support.encrypted_store import encrypted

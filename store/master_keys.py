@@ -18,11 +18,10 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from core.auth import keyring
+from core.auth.key_wrap import DEFAULT_KEY_NAME, SALT_BYTES, unwrap, wrap
 from core.decoding import DECODE_ERRORS
 from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, Refused, Unavailable
-from proxy.encryption.chunks import SALT_BYTES
-from proxy.encryption.envelope import DEFAULT_KEY_NAME, unwrap, wrap
 from store.contract import Store
 from store.record import Draft, ListQuery, ObjectName, ObjectRecord, StoredObject
 
