@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from core.auth import key_wrap
 from core.auth.key_wrap import SALT_BYTES
 from core.env import Env
 from core.errors import Refused
@@ -57,7 +58,7 @@ class KeyWrapper:
         """
         if method.kind != CUSTOMER:
             return key.packed
-        return envelope.wrap(
+        return key_wrap.wrap(
             method.customer_key, key.packed, customer_key_binding(where), self.new_salt()
         )
 
@@ -116,7 +117,7 @@ class KeyWrapper:
         if object_envelope.kind == CUSTOMER:
             if not customer_key:
                 raise key_required()
-            unwrapped = envelope.unwrap(customer_key, secret, customer_key_binding(where))
+            unwrapped = key_wrap.unwrap(customer_key, secret, customer_key_binding(where))
             if unwrapped is None:
                 raise Refused("WrongCustomerKey", "The object was encrypted with a different key.")
             secret = unwrapped

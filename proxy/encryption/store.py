@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 
+from core.auth import key_wrap
 from core.env import Buffer, Env
 from core.errors import Refused
 from proxy.encryption import chunks, envelope
@@ -155,7 +156,7 @@ class EncryptedStore:
             return False
         secret = await self._wrapper.unwrap_secret(upload.where, key_envelope)
         return (
-            envelope.unwrap(method.customer_key, secret, customer_key_binding(upload.where))
+            key_wrap.unwrap(method.customer_key, secret, customer_key_binding(upload.where))
             is not None
         )
 

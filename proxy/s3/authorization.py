@@ -13,9 +13,9 @@ from core.aws import policy
 from core.aws.actions import is_read_only
 from core.aws.caller import Identity
 from core.aws.condition import UNKNOWN, request_tag_conditions
+from core.aws.condition_values import common_context
 from core.errors import RingstackError
 from core.http.server import header_text
-from proxy import authorization
 from proxy.access.decision import INITIATOR_ACTIONS, TAGS_ATTRIBUTE, decide
 from proxy.authorization import (
     LISTING_UNKNOWN,
@@ -357,7 +357,7 @@ def request_context(call: Call, version: bytes | None = None) -> dict[str, Seque
     """
     now_us = call.env.wall_us()
     values: dict[str, Sequence[str]] = {}
-    values |= authorization.common_context(
+    values |= common_context(
         now_us,
         call.peer,
         is_secure=call.base_url.startswith("https:"),

@@ -40,7 +40,7 @@ TYPE = "s3:upload-checksum-type"
 UPLOAD_ID = "s3:upload-id"
 INITIATOR_NAME = "s3:upload-initiator-name"
 INITIATOR_ARN = "s3:upload-initiator-arn"  # Only for IAM users and roles.
-GRANT = "s3:upload-grant"  # See `proxy.s3.upload_journal`.
+GRANT = "s3:upload-grant"  # See `store.upload_journal`.
 # URL-encoded. Also on the final object, for a retried completion.
 HEADERS = "s3:upload-headers"
 # Headers of CreateMultipartUpload that are condition keys. Parts cannot repeat them.

@@ -11,12 +11,13 @@ from core.aws.caller import Identity
 from core.env import Env
 from core.errors import NotFound
 from proxy.quota import Quotas
-from proxy.s3 import upload, upload_journal
+from proxy.s3 import upload
 from proxy.s3.call import Call
 from proxy.s3.operations.multipart import CONCURRENT_MAX, abort_upload
 from proxy.s3.protocol.errors import S3Error
 from proxy.s3.protocol.route import Target
 from proxy.s3.sigv4 import Verified
+from store import upload_journal
 from store.concurrent import map_concurrently
 from store.contract import Store
 from store.record import UPLOADS, ListQuery, ObjectName, ObjectRow

@@ -66,6 +66,7 @@ from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from store.contract import Store
+from store.upload_journal import UploadCleanup
 from volume.contract import Volumes
 from volume.deferred import deferred_volumes_on
 
@@ -154,6 +155,13 @@ def connect_storage(context: ServiceContext) -> None:
     context.provide(Store, store)
     keys = context.installation.volume_keys
     context.provide(Volumes, deferred_volumes_on(context.env, store, keys))
+
+    async def abort_uploads(grant: str) -> bool:
+        from proxy.s3.upload_cleanup import abort_uploads_of  # Most clouds never need it.
+
+        return await abort_uploads_of(store, context.env, grant)
+
+    context.provide(UploadCleanup, abort_uploads)
 
 
 def provide_cluster_nodes(context: ServiceContext) -> None:

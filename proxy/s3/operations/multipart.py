@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Collection, Sequence
 from core.errors import NotFound, UnknownOutcome
 from core.http.server import Response
 from core.limits import LISTING_LIMIT_MAX
-from proxy.s3 import encryption, lock_enforcement, metadata, storage_class, upload, upload_journal
+from proxy.s3 import encryption, lock_enforcement, metadata, storage_class, upload
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.lifecycle import abort_headers
 from proxy.s3.operations import access
@@ -24,6 +24,7 @@ from proxy.s3.protocol.errors import S3Error
 from proxy.s3.protocol.range import Span, copy_span
 from proxy.s3.protocol.xml import document, echo, element
 from proxy.s3.source import Source
+from store import upload_journal
 from store.concurrent import map_concurrently
 from store.record import (
     PARTS,

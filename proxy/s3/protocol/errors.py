@@ -335,6 +335,6 @@ def _translate_refused(error: Refused) -> S3Error:
         return S3Error("QuotaExceeded")
     if error.code.startswith("KMS."):
         return S3Error(error.code, error.message)
-    if error.code in {"WrongCustomerKey", "CustomerKeyBlocked"}:
+    if error.code in {"WrongCustomerKey", "CustomerKeyBlocked", "UploadNotJournaled"}:
         return S3Error("AccessDenied", error.message)
     return S3Error("InvalidRequest", error.message)

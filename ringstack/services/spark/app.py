@@ -23,13 +23,15 @@ from ringstack.services.spark.rules import POLICY
 from ringstack.services.spark.service import Service
 from ringstack.services.spark.tables import QUOTA, application, job_run, unfinished_runs
 from store.contract import Store
+from store.upload_journal import UploadCleanup
 
 
 async def open_service(context: ServiceContext) -> Service:
     """Create the service's state when the API process starts."""
     identity, guests = context.require(IdentityAPI), context.require(GuestAPI)
     store, region = context.find(Store), context.config.region
-    service = context.create(Service, POLICY, identity, guests, store, region)
+    cleanup = None if store is None else context.require(UploadCleanup)
+    service = context.create(Service, POLICY, identity, guests, store, cleanup, region)
     subscribe(service)
     return service
 

@@ -12,7 +12,6 @@ from core.aws.principal import ACCOUNT_PREFIX
 from core.errors import Refused, Unavailable
 from core.sql import rows
 from core.sql.database import Connection
-from proxy.s3 import upload_cleanup, upload_journal
 from ringstack.services.spark import capacity
 from ringstack.services.spark.decisions import Facts, Step, decide, failure
 from ringstack.services.spark.service import Service
@@ -25,6 +24,7 @@ from ringstack.services.spark.tables import (
     job_run,
     size_of,
 )
+from store import upload_journal
 
 log = logging.getLogger("ringstack.spark")
 
@@ -66,7 +66,7 @@ async def _commit(service: Service, earlier: Facts, decided: Step, step: Step) -
 
 async def _prepare_store(service: Service, run: RunRow, step: Step) -> bool:
     """Do the idempotent work in the object store that precedes a step; False if some remains."""
-    if (store := service.store) is None:
+    if (store := service.store) is None or service.abort_uploads is None:
         return True
     try:
         async with asyncio.timeout(STORE_TIMEOUT_S):
@@ -76,7 +76,7 @@ async def _prepare_store(service: Service, run: RunRow, step: Step) -> bool:
                     account = ACCOUNT_PREFIX + run["project_id"]
                     await store.create_container(account, bucket, policy=None, change={})
             elif step.action == "abort_uploads":
-                return await upload_cleanup.abort_uploads_of(store, service.env, run["grant_id"])
+                return await service.abort_uploads(run["grant_id"])
     except TimeoutError:
         raise Unavailable("Timeout", "the object store did not finish in time") from None
     return True

@@ -8,6 +8,7 @@ from authd.identity_api import IdentityAPI
 from core.service.base import BaseService
 from ringstack.services.managed_guests.guest_api import GuestAPI
 from store.contract import Store
+from store.upload_journal import UploadCleanup
 
 
 @dataclass(frozen=True)
@@ -17,4 +18,5 @@ class Service(BaseService):
     identity: IdentityAPI
     guests: GuestAPI
     store: Store | None
+    abort_uploads: UploadCleanup | None
     region: str

@@ -12,6 +12,7 @@ import gzip
 import threading
 from collections import Counter
 from collections.abc import Awaitable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import parse_qsl, urlencode, urljoin, urlsplit
@@ -34,6 +35,7 @@ from core.service.context import CatalogEntry, ServiceContext
 from core.settings.identity import IdentitySettings
 from core.settings.image import ImageSettings
 from core.settings.smtp import SmtpSettings
+from proxy.s3.upload_cleanup import abort_uploads_of
 from ringstack.apid.control_plane import compose
 from ringstack.apid.main import Mounts
 from ringstack.apid.operate.app import API as OPERATE_API
@@ -49,6 +51,7 @@ from ringstack.services.telemetry.points import MemoryPoints
 from sim.plane.remote import FakeAgents, FakeChunks, FakeExports, FakeNodes
 from sim.plane.sim_cloud import SilentLog
 from store.contract import Store
+from store.upload_journal import UploadCleanup
 from tests.dashboard.console_client import LoadedPage
 from tests.support.databases import open_database
 from tests.support.services.console_objects import ConsoleObjectStore
@@ -149,6 +152,9 @@ class ConsoleHarness:
             if objects:
                 self.objects = self.store
                 context.provide(Store, self.store.model)
+                context.provide(
+                    UploadCleanup, partial(abort_uploads_of, self.store.model, self.env)
+                )
             return authority
 
         self.apps = await compose(

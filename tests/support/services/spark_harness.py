@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -20,13 +21,15 @@ from core.json_types import JsonObject
 from core.service.context import ServiceContext
 from core.sql.database import Connection
 from networkd.tables.network import network
-from proxy.s3 import upload_journal
+from proxy.s3.upload_cleanup import abort_uploads_of
 from ring.policy import Policy
 from ringstack.services.spark import app as spark_app
 from ringstack.services.spark.roles import PRINCIPAL
 from ringstack.services.spark.tables import FINAL_STATES
+from store import upload_journal
 from store.contract import Store
 from store.record import ListQuery
+from store.upload_journal import UploadCleanup
 from tests.model.memory_store import MemoryStore
 from tests.support.services.ec2_client import _session
 from tests.support.services.guest_harness import PROJECTS, GuestHarness
@@ -107,6 +110,7 @@ class SparkHarness(GuestHarness):
         policy = Policy(0, "gold", "replicated", replicas=3, is_default=True)
         self.store = MemoryStore(self.env.wall_us, (policy,))
         context.provide(Store, self.store)
+        context.provide(UploadCleanup, partial(abort_uploads_of, self.store, self.env))
         return context
 
     def add_role(self, name: str, principal: str) -> str:

@@ -10,8 +10,9 @@ import pytest
 
 from core.auth.identity import Identity
 from core.aws.caller import AccessKey, IamAttributes
-from proxy.s3 import upload_cleanup, upload_journal
+from proxy.s3 import upload_cleanup
 from proxy.s3.upload_cleanup import abort_uploads_of
+from store import upload_journal
 from store.record import PARTS, ListQuery
 from tests.unit.proxy.callers import CALLERS, OWNER_ACCOUNT
 from tests.unit.proxy.harness import BUCKET, Harness, allow, completion_body, policy_document

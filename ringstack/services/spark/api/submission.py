@@ -14,7 +14,6 @@ from core.auth.issuer import Issuer
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from proxy.s3.upload_journal import GRANT_PREFIX
 from ringstack.services.ec2.actions.instance_profiles import may_pass_role
 from ringstack.services.managed_guests.contract import GuestImage
 from ringstack.services.spark import capacity, roles
@@ -32,6 +31,7 @@ from ringstack.services.spark.tables import (
     job_run,
     size_of,
 )
+from store.upload_journal import GRANT_PREFIX
 
 TIMEOUT_MINUTES = 720
 FINISHED_MAX = 1000  # For each project.

@@ -10,10 +10,10 @@ finds an upload, or the proxy aborts it.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Protocol
 
 from core.aws.caller import Identity
-from core.errors import NotFound
-from proxy.s3.protocol.errors import S3Error
+from core.errors import Forbidden, NotFound
 from store.contract import Store
 
 ACCOUNT = ".upload-journals"
@@ -21,6 +21,14 @@ GRANT_PREFIX = "upload-journal-"
 CLOSED = "closed"
 BUCKET_PREFIX = "bucket:"  # Followed by `ACCOUNT/BUCKET`.
 BUCKETS_MAX = 32
+
+
+class UploadCleanup(Protocol):
+    """The cleanup, which `proxy.s3.upload_cleanup` implements."""
+
+    async def __call__(self, grant: str) -> bool:
+        """Abort some of a grant's uploads, and return True if none remain."""
+        ...
 
 
 def grant_of(identity: Identity) -> str:
@@ -43,20 +51,20 @@ async def read_open(store: Store, grant: str) -> Mapping[str, str] | None:
     return None if CLOSED in attributes else attributes
 
 
-def ended() -> S3Error:
+def ended() -> Forbidden:
     """Return the error for an upload whose journal is closed."""
-    return S3Error("AccessDenied", "The job to which this key belongs has ended.")
+    return Forbidden("UploadNotJournaled", "The job to which this key belongs has ended.")
 
 
 async def add_bucket(store: Store, grant: str, account: str, bucket: str) -> None:
-    """Record a bucket. Raise AccessDenied if the journal is closed or full."""
+    """Record a bucket. Raise Forbidden if the journal is closed or full."""
     if (attributes := await read_open(store, grant)) is None:
         raise ended()
     if (entry := f"{BUCKET_PREFIX}{account}/{bucket}") in attributes:
         return
     if sum(name.startswith(BUCKET_PREFIX) for name in attributes) >= BUCKETS_MAX:
         text = f"A job can start multipart uploads in at most {BUCKETS_MAX} buckets."
-        raise S3Error("AccessDenied", text)
+        raise Forbidden("UploadNotJournaled", text)
     try:
         await store.update_container(ACCOUNT, grant, {entry: "1"})
     except NotFound:
