@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
+from urllib.parse import quote
 
 from core.api.app import SIGNER, Authenticate
 from core.api.query import Query
 from core.api.query_protocol import FORM, QueryFault, form_of
 from core.auth.identity import Identity
 from core.auth.key_cache import KeyLookup
-from core.aws import ec2_signature
-from core.aws.sigv4 import ALGORITHM
+from core.aws import verification
 from core.errors import Refused
 from core.http.origin import ORIGIN, Origin
 from core.http.server import Request
@@ -63,8 +63,7 @@ def signed_query_authenticator(
     async def authenticate(request: Request) -> Identity | None:
         origin = _origin_of(request)
         request.context[SOURCE] = origin.peer
-        authorization = request.header("authorization") or ""
-        if not authorization.startswith(ALGORITHM):
+        if (signed := verification.parse(request.headers, {})) is None:
             # Without a token, a relayed request would get the identity of the proxy.
             if by_token is None or request.header(ORIGIN) is not None:
                 text = "Request is missing Authentication Token"
@@ -73,34 +72,24 @@ def signed_query_authenticator(
             if identity is not None:
                 await read_form(request)
             return identity
-        fields = ec2_signature.authorization_fields(authorization)
-        credential = fields.get("Credential", "").split("/")
-        if scope is not None and (len(credential) != 5 or credential[3] != scope):
+        if scope is not None and signed.scope.split("/")[2:3] != [scope]:
             text = f"Credential should be scoped to correct service: '{scope}'."
             raise QueryFault("SignatureDoesNotMatch", text, 403)
-        signer = await lookup(credential[0], request.header("x-amz-security-token") or "")
+        signer = await lookup(signed.access_key, signed.session_token)
         if signer is None:
             text = "The security token included in the request is invalid."
             raise QueryFault("InvalidClientTokenId", text, 403)
         request.context[ACTOR] = actor_of(signer.identity, FAILED)
-        body = await read_form(request)
-        headers = {
-            name.decode("latin-1"): value.decode("latin-1")
-            for name, value in request.headers.items()
-        }
-        signed_request = ec2_signature.SignedRequest(
-            credential[0],
-            fields.get("Signature", ""),
-            origin.host,
-            request.method,
-            origin.path,
-            request.context.get(FORM, {}),
-            {**headers, "host": origin.host},
-            hashlib.sha256(body).hexdigest(),
-            Query(request.query).fields if is_rest else None,
-        )
+        digest = hashlib.sha256(await read_form(request)).hexdigest()
+        headers = {**request.headers, b"host": origin.host.encode()}
+        if is_rest:  # Clients encode the encoded path again, except for S3.
+            path, query = quote(origin.path, errors="replace"), Query(request.query).fields
+        else:
+            path = origin.path
+            query = [] if request.method == "POST" else list(request.context[FORM].items())
         try:
-            ec2_signature.verify(signed_request, signer.secret, now_us() // 1_000_000)
+            verification.check(signed, headers, scope, now_us() // 1_000_000)
+            verification.verify(signed, signer.secret, request.method, path, query, headers, digest)
         except Refused as error:
             raise QueryFault("SignatureDoesNotMatch", error.message, 403) from None
         if signer.ends_us and now_us() >= signer.ends_us:

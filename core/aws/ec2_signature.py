@@ -12,21 +12,17 @@ from __future__ import annotations
 import base64
 import hmac
 from calendar import timegm
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import datetime
 from typing import NamedTuple
-from urllib.parse import quote
 
-from core.aws import sigv4
+from core.aws import sigv4, verification
 from core.aws.sigv4 import ALGORITHM, SKEW_MAX_S
 from core.errors import Refused
 
 
 class SignedRequest(NamedTuple):
-    """A service's description of a signed request.
-
-    `rest_query` has the query fields of a REST request, which may repeat and replace `params`.
-    """
+    """A service's description of a signed request."""
 
     access: str
     signature: str
@@ -36,17 +32,23 @@ class SignedRequest(NamedTuple):
     params: Mapping[str, str]
     headers: Mapping[str, str]
     body_hash: str
-    rest_query: Sequence[tuple[str, str]] | None = None
 
 
 def verify(request: SignedRequest, secret: str, now_s: int) -> None:
     """Verify a request's signature and timestamp.
 
     Raises:
-        Refused: With code BadSignature, if either is invalid.
+        Refused: Either is invalid.
     """
-    if _is_v4(request):
-        _verify_v4(request, secret, now_s)
+    pairs, verb = request.headers.items(), request.verb.upper()
+    headers = {name.lower().strip().encode(): value.strip().encode() for name, value in pairs}
+    if (signed := verification.parse(headers, request.params)) is not None:
+        # The signer receives a token, so a presigned request gets no longer lifetime.
+        verification.check(signed._replace(expires=None), headers, None, now_s)
+        query = () if verb == "POST" else request.params.items()
+        verification.verify(signed, secret, verb, request.path, query, headers, request.body_hash)
+        _compare(signed.access_key, request.access)
+        _compare(signed.value, request.signature)
     elif request.params.get("SignatureVersion") == "2":
         _verify_v2(request, secret, now_s)
     else:
@@ -61,15 +63,6 @@ def invalid_signature(reason: str) -> Refused:
 def _compare(expected: str, actual: str) -> None:
     if not hmac.compare_digest(expected.encode(), actual.encode("utf-8", "replace")):
         raise invalid_signature("the signature does not match")
-
-
-def _is_v4(request: SignedRequest) -> bool:
-    authorization = _lower(request.headers).get("authorization", "")
-    return authorization.startswith(ALGORITHM) or request.params.get("X-Amz-Algorithm") == ALGORITHM
-
-
-def _lower(headers: Mapping[str, str]) -> dict[str, str]:
-    return {name.lower().strip(): value.strip() for name, value in headers.items()}
 
 
 def _check_time(text: str, form: str, now_s: int) -> None:
@@ -101,56 +94,6 @@ def _verify_v2(request: SignedRequest, secret: str, now_s: int) -> None:
         if hmac.compare_digest(expected.encode(), request.signature.encode("utf-8", "replace")):
             return
     _compare(matches[0] if matches else "", request.signature)
-
-
-def _verify_v4(request: SignedRequest, secret: str, now_s: int) -> None:
-    headers = _lower(request.headers)
-    authorization = headers.get("authorization")
-    if authorization is not None:
-        fields = authorization_fields(authorization)
-        stamp = headers.get("x-amz-date", "")
-        params = dict(request.params)
-    else:
-        names = ("Credential", "SignedHeaders", "Signature")
-        fields = {name: request.params.get(f"X-Amz-{name}", "") for name in names}
-        stamp = request.params.get("X-Amz-Date", "")
-        params = {name: v for name, v in request.params.items() if name != "X-Amz-Signature"}
-    parts = fields.get("Credential", "").split("/")
-    if len(parts) != 5 or parts[4] != "aws4_request" or parts[0] != request.access:
-        raise invalid_signature("the credential scope is malformed")
-    _, date, region, service, _ = parts
-    if service == "s3":
-        raise invalid_signature("a signature scoped to S3 is not valid for this service")
-    if not stamp.startswith(date) or len(date) != 8:
-        raise invalid_signature("the signature's date does not match its credential scope")
-    _check_time(stamp, "%Y%m%dT%H%M%SZ", now_s)
-    signed = [name for name in fields.get("SignedHeaders", "").split(";") if name]
-    if "host" not in signed or any(name not in headers for name in signed):
-        raise invalid_signature(
-            "the signed headers omit the host header, or a signed header is missing"
-        )
-    verb = request.verb.upper()
-    path, query = request.path, "" if verb == "POST" else sigv4.canonical_query(params.items())
-    if request.rest_query is not None:  # Clients encode the encoded path again, except for S3.
-        path, query = quote(path, errors="replace"), sigv4.canonical_query(request.rest_query)
-    canonical = sigv4.canonical_request(
-        verb,
-        path.encode(),
-        query,
-        {name.encode(): headers[name].encode() for name in signed},
-        ";".join(signed).encode(),
-        request.body_hash,
-    )
-    to_sign = sigv4.string_to_sign(canonical, stamp, "/".join(parts[1:]))
-    expected = sigv4.sign(sigv4.signing_key(secret, date, region, service), to_sign)
-    _compare(expected, fields.get("Signature", ""))
-    _compare(expected, request.signature)
-
-
-def authorization_fields(header: str) -> dict[str, str]:
-    """Return the fields of a SigV4 `Authorization` header, such as "Credential"."""
-    parts = [part.strip().partition("=") for part in header[len(ALGORITHM) :].split(",")]
-    return {name: value for name, _, value in parts}
 
 
 def verify_s3(string_to_sign: bytes, signature: str, secret: str) -> None:
