@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 import msgspec
@@ -20,7 +21,15 @@ from ringstack.services.managed_guests.agent.spark_state import (
 )
 from ringstack.services.managed_guests.contract import GuestImage, GuestRequest, Ingress
 from ringstack.services.spark import capacity, roles
-from ringstack.services.spark.decisions import RELEASE_US, START_US, STOP_US, Facts, Step, output_of
+from ringstack.services.spark.decisions import (
+    RELEASE_US,
+    START_US,
+    STOP_US,
+    Action,
+    Facts,
+    Step,
+    output_of,
+)
 from ringstack.services.spark.service import Service
 from ringstack.services.spark.tables import RunRow, application, job_run
 
@@ -62,7 +71,20 @@ class Transaction:
 
     async def apply(self) -> None:
         """Perform the step."""
-        await getattr(self, self.step.action)()
+        handlers: dict[Action, Callable[[], Awaitable[None]]] = {
+            "wait": self.wait,
+            "admit": self.admit,
+            "launch": self.launch,
+            "mark_running": self.mark_running,
+            "renew": self.renew,
+            "conclude": self.conclude,
+            "stop": self.stop,
+            "release": self.release,
+            "abort_uploads": self.abort_uploads,
+            "publish": self.publish,
+            "finish": self.finish,
+        }
+        await handlers[self.step.action]()
 
     async def wait(self) -> None:
         """Record why the run stays in the queue."""

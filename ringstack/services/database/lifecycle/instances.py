@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, cast
 
@@ -21,7 +22,7 @@ from ringstack.services.database.lifecycle.desired import (
     desired_state,
     ingress_rules,
 )
-from ringstack.services.database.lifecycle.plan import Action
+from ringstack.services.database.lifecycle.plan import Action, Kind
 from ringstack.services.database.service import Service
 from ringstack.services.database.tables import InstanceRow, backup, instance
 from ringstack.services.managed_guests.contract import Guest, GuestRequest
@@ -68,8 +69,21 @@ class Executor:
 
     async def run(self) -> None:
         """Perform the action and set its columns."""
+        handlers: dict[Kind, Callable[[], Awaitable[None]]] = {
+            "send_state": self._send_state,
+            "issue_certificate": self._issue_certificate,
+            "associate": self._associate,
+            "clone_primary": self._clone_primary,
+            "create_guest": self._create_guest,
+            "stop_server": self._stop_server,
+            "switch_primary": self._switch_primary,
+            "scheduled_backup": self._scheduled_backup,
+            "release": self._release,
+            "delete_volume": self._delete_volume,
+            "remove": self._remove,
+        }
         if self.action.kind != "update":
-            await getattr(self, f"_{self.action.kind}")()
+            await handlers[self.action.kind]()
         if self.action.columns:
             await self._set(**self.action.columns)
 

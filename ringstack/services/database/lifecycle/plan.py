@@ -1,12 +1,11 @@
 """The reconciler's decisions, as functions of stored state that perform no I/O.
 
-`InstanceRow.step` names a method of `Planner`. docs/internals/databases.md lists the steps of each
+`InstanceRow.step` selects a method of `Planner`. docs/internals/databases.md lists the steps of each
 operation, and explains why a replica set never has two writable members.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
@@ -78,7 +77,19 @@ class Planner:
             return self.delete()
         if self.member.is_abandoned:
             return None
-        step: Callable[[], Action | None] = getattr(self, row["step"] or "idle")
+        step = {
+            "": self.idle,
+            "reserve_slot": self.reserve_slot,
+            "create_volume": self.create_volume,
+            "settle": self.settle,
+            "take_over": self.settle,  # The step of a new primary, for which the others wait.
+            "replace_server": self.replace_server,
+            "extend_volume": self.extend_volume,
+            "await_primary": self.await_primary,
+            "hand_over": self.hand_over,
+            "stop_server": self.stop_server,
+            "elect": self.elect,
+        }[row["step"]]
         # A deadline of 0 comes from `reset_status`.
         action = (self._maintain() or step()) if row["deadline_us"] else None
         if action is None and row["step"] and self.now_us > row["deadline_us"]:
@@ -226,8 +237,6 @@ class Planner:
         status = "RESTART_REQUIRED" if member.observed.get("restart_required") else "ACTIVE"
         restorable_us = member.row["restorable_us"] or self.now_us
         return _update(status=status, step="", target={}, restorable_us=restorable_us, fault="")
-
-    take_over = settle  # The step of a new primary, for which the other members wait.
 
     def replace_server(self) -> Action | None:
         """Wait until the server has been rebooted, resized or rebuilt, and its agent is back."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import importlib
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
@@ -13,6 +13,7 @@ from core.api.query_protocol import QueryFault
 from core.api.route import Route
 from core.http.server import Response
 from core.service.quota_routes import QuotaRoutes
+from ringstack.services.spark.api import applications, job_runs, submission, tags
 from ringstack.services.spark.rules import CHANGE, READ, READ_SECRETS
 from ringstack.services.spark.service import Service
 from ringstack.services.spark.tables import QUOTA
@@ -21,37 +22,38 @@ BODY_BYTES_MAX = 128 * 1024
 APPLICATION = "/applications/{application_id}"
 RUN = APPLICATION + "/jobruns/{run_id}"
 SESSION = APPLICATION + "/sessions/{session_id}"
+Handler = Callable[[Service, ApiRequest], Awaitable[Any]]
 PAGED = ("maxResults", "nextToken")
 
-# For each operation: the method, the path, the handler in this package and the query parameters.
+# For each operation: the method, the path, the handler and the query parameters.
 # An operation without a handler is rejected.
-OPERATIONS = {
-    "CreateApplication": ("POST", "/applications", "applications.create"),
-    "ListApplications": ("GET", "/applications", "applications.index", "states", *PAGED),
-    "GetApplication": ("GET", APPLICATION, "applications.show"),
-    "UpdateApplication": ("PATCH", APPLICATION, "applications.update"),
-    "DeleteApplication": ("DELETE", APPLICATION, "applications.delete"),
-    "StartApplication": ("POST", APPLICATION + "/start", "applications.start"),
-    "StopApplication": ("POST", APPLICATION + "/stop", "applications.stop"),
-    "StartJobRun": ("POST", APPLICATION + "/jobruns", "submission.start_job_run"),
+OPERATIONS: dict[str, tuple[str, str, Handler | None, *tuple[str, ...]]] = {
+    "CreateApplication": ("POST", "/applications", applications.create),
+    "ListApplications": ("GET", "/applications", applications.index, "states", *PAGED),
+    "GetApplication": ("GET", APPLICATION, applications.show),
+    "UpdateApplication": ("PATCH", APPLICATION, applications.update),
+    "DeleteApplication": ("DELETE", APPLICATION, applications.delete),
+    "StartApplication": ("POST", APPLICATION + "/start", applications.start),
+    "StopApplication": ("POST", APPLICATION + "/stop", applications.stop),
+    "StartJobRun": ("POST", APPLICATION + "/jobruns", submission.start_job_run),
     "ListJobRuns": (
-        *("GET", APPLICATION + "/jobruns", "job_runs.index"),
+        *("GET", APPLICATION + "/jobruns", job_runs.index),
         *("states", "mode", "createdAtAfter", "createdAtBefore", *PAGED),
     ),
-    "GetJobRun": ("GET", RUN, "job_runs.show", "attempt"),
-    "CancelJobRun": ("DELETE", RUN, "job_runs.cancel"),
-    "ListJobRunAttempts": ("GET", RUN + "/attempts", "job_runs.attempts", "maxResults"),
-    "ListTagsForResource": ("GET", "/tags/{arn}", "tags.show"),
-    "TagResource": ("POST", "/tags/{arn}", "tags.add"),
-    "UntagResource": ("DELETE", "/tags/{arn}", "tags.remove", "tagKeys"),
-    "GetDashboardForJobRun": ("GET", RUN + "/dashboard", ""),
-    "GetResourceDashboard": ("GET", APPLICATION + "/dashboard", ""),
-    "StartSession": ("POST", APPLICATION + "/sessions", ""),
-    "ListSessions": ("GET", APPLICATION + "/sessions", ""),
-    "GetSession": ("GET", SESSION, ""),
-    "TerminateSession": ("DELETE", SESSION, ""),
-    "GetSessionEndpoint": ("GET", SESSION + "/endpoint", ""),
-    "GetJobRunOutput": ("GET", RUN + "/output", "job_runs.output"),  # An extension.
+    "GetJobRun": ("GET", RUN, job_runs.show, "attempt"),
+    "CancelJobRun": ("DELETE", RUN, job_runs.cancel),
+    "ListJobRunAttempts": ("GET", RUN + "/attempts", job_runs.attempts, "maxResults"),
+    "ListTagsForResource": ("GET", "/tags/{arn}", tags.show),
+    "TagResource": ("POST", "/tags/{arn}", tags.add),
+    "UntagResource": ("DELETE", "/tags/{arn}", tags.remove, "tagKeys"),
+    "GetDashboardForJobRun": ("GET", RUN + "/dashboard", None),
+    "GetResourceDashboard": ("GET", APPLICATION + "/dashboard", None),
+    "StartSession": ("POST", APPLICATION + "/sessions", None),
+    "ListSessions": ("GET", APPLICATION + "/sessions", None),
+    "GetSession": ("GET", SESSION, None),
+    "TerminateSession": ("DELETE", SESSION, None),
+    "GetSessionEndpoint": ("GET", SESSION + "/endpoint", None),
+    "GetJobRunOutput": ("GET", RUN + "/output", job_runs.output),  # An extension.
 }
 RULES = {"GetJobRunOutput": READ_SECRETS}  # Other operations have the rule of their method.
 ERROR_TYPES = {
@@ -80,11 +82,7 @@ async def _handle(service: Service, operation: str, call: ApiRequest) -> Any:
     for name, _ in call.query.fields:
         if name not in parameters:
             raise bad_request(f"The parameter {name[:80]} of {operation} is not supported.")
-    # Imported late, so that a cloud that does not use the API does not load its handlers.
-    module, function = handler.split(".")
-    return await getattr(
-        importlib.import_module(f"ringstack.services.spark.api.{module}"), function
-    )(service, call)
+    return await handler(service, call)
 
 
 def routes_of(service: Service) -> list[Route]:
