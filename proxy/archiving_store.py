@@ -33,6 +33,7 @@ from proxy.archive_names import (
     prefix_of,
 )
 from store.contract import Check, Finish, Store
+from store.layer import StoreLayer
 from store.record import (
     OBJECTS,
     Draft,
@@ -54,46 +55,23 @@ class Write(Protocol):
         ...
 
 
-class ArchivingStore:
+class ArchivingStore(StoreLayer):
     """A store that copies replaced objects to their container's archive.
 
-    `copy_store` performs the copies and defaults to this store. If an encrypting store wraps this
-    one, set `copy_store` to the encrypting store.
+    `copier` returns the layer above this one. Copies must pass through that layer if it encrypts,
+    because an object's key is bound to its name.
     """
 
-    def __init__(self, store: Store, env: Env) -> None:
-        self._store = store
+    def __init__(self, store: Store, env: Env, copier: Callable[[], Store] | None = None) -> None:
+        super().__init__(store)
         self._env = env
-        self.copy_store: Store = self
+        self._copier: Callable[[], Store] = copier or (lambda: self)
         # Operations that replace nothing are delegated directly.
-        self.policies = store.policies
-        self.get_account = store.get_account
-        self.account_attributes = store.account_attributes
-        self.update_account = store.update_account
-        self.list_containers = store.list_containers
-        self.list_container_records = store.list_container_records
-        self.part_bytes = store.part_bytes
-        self.create_container = store.create_container
-        self.update_container = store.update_container
-        self.get_container = store.get_container
-        self.count_container = store.count_container
-        self.container_attributes = store.container_attributes
-        self.delete_container = store.delete_container
-        self.list_objects = store.list_objects
-        self.list_versions = store.list_versions
         self.get_object = store.get_object
         self.read = store.read
         self.local_reader = store.local_reader
         self.read_byte_ranges = store.read_byte_ranges
-        self.new_request = store.new_request
-        self.cancel_request = store.cancel_request
-        self.own_blobs = store.own_blobs
         self.update_object = store.update_object
-        self.move_object = store.move_object
-        self.discard_objects = store.discard_objects
-        self.delete_version = store.delete_version
-        self.delete_versions = store.delete_versions
-        self.prune_versions = store.prune_versions
 
     async def _archive_for(self, where: ObjectName, check: Check | None) -> Archive | None:
         """Return the archive to which a write must copy the object that it replaces.
@@ -229,7 +207,7 @@ class ArchivingStore:
         Raises:
             PreconditionFailed: The archive container is missing (NoArchive).
         """
-        store = self.copy_store
+        store = self._copier()
         for _ in range(TRIES_MAX):
             current = await self._current_record(where)
             if check is not None:
@@ -311,10 +289,10 @@ class ArchivingStore:
         self, older: ObjectName, where: ObjectName, replacement: _ReplacementCheck
     ) -> None:
         try:
-            source = await self.copy_store.get_object(older)
+            source = await self._copier().get_object(older)
             draft = draft_of(source.record)
             draft.attributes[RESTORED] = older.name
-            await self.copy_store.copy_object(source, where, draft, check=replacement)
+            await self._copier().copy_object(source, where, draft, check=replacement)
         except NotFound:
             raise _ReplacedError from None
         except PreconditionFailed as error:

@@ -35,10 +35,8 @@ from core.real import RealEnv
 from core.rpc.queue_client import QueueClient
 from core.rpc.service_client import ServiceLink
 from core.runtime import daemon
-from proxy import expirer
-from proxy.archiving_store import ArchivingStore
+from proxy import expirer, layers
 from proxy.encryption.bucket_default import BucketEncryption
-from proxy.encryption.store import EncryptedStore
 from proxy.iam_relay import IamRelay
 from proxy.notification.backlog_report import backlog_samples
 from proxy.notification.notifier import Notifier
@@ -55,7 +53,7 @@ from store.cached_read import CachedReads
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from store.contract import Store
-from store.master_keys import FileMasterKeys, StoredKeys
+from store.master_keys import FileMasterKeys
 from store.register.record_cache import RecordCache
 from store.shards import ShardLimits
 
@@ -102,19 +100,10 @@ async def serve(data: Path, number: int) -> None:
     notifier = Notifier(env, queues, config.region, partial(is_active, installation, SHARED_FORMAT))
     record_events(changes)
     changes.receivers[CONSUMER] = notifier
-    archiving = ArchivingStore(store, env)
-    encrypted = EncryptedStore(
-        archiving,
-        env,
-        masters,
-        StoredKeys(store, env, masters),
-        default=BucketEncryption() if config.encrypt_objects else None,
-    )
-    archiving.copy_store = encrypted
     api = ServiceLink.to_api(env, installation)
     router = create_router(
         env,
-        encrypted,
+        layers.compose(store, env, masters, BucketEncryption() if config.encrypt_objects else None),
         config,
         RpcAuthenticator(identity, cluster.is_format_active),
         metrics,
@@ -124,12 +113,13 @@ async def serve(data: Path, number: int) -> None:
         ),
         cached=store.cached,
         notifier=notifier,
+        relay=IamRelay(api),
+        queues=queues,
     )
-    router.relay, router.queues = IamRelay(api), queues
+    tls, proxies = tls_context(config), TrustedProxies(config.trusted_proxies)
     server = HttpServer(
-        router.handle, tls=tls_context(config), proxies=TrustedProxies(config.trusted_proxies)
+        router.handle, tls=tls, proxies=proxies, immediate=router.handle_immediately
     )
-    server.immediate = router.handle_immediately
     await asyncio.gather(
         cluster.wait_up(CONNECT_TIMEOUT_S), identity.wait_synced(IDENTITY_TIMEOUT_S)
     )
@@ -183,6 +173,8 @@ def create_router(  # noqa: PLR0913
     health_problem: Callable[[], str] = str,
     cached: CachedReads | None = None,
     notifier: Notifier | None = None,
+    relay: IamRelay | None = None,
+    queues: QueueClient | None = None,
 ) -> Router:
     """Create the router that serves S3 and Swift from one store.
 
@@ -199,19 +191,20 @@ def create_router(  # noqa: PLR0913
         domains=domains,
         classes=storage_class.validate_mapping(config.storage_classes, store.policies),
         quotas=quotas,
+        notifier=notifier,
     )
-    s3.notifier = notifier
-    router = Router(
+    keys = authenticator.cached_access_key
+    return Router(
         env,
         s3,
         SwiftApi(store, env, authenticator, health_problem=health_problem, quotas=quotas),
         metrics=metrics,
         access=access,
         public_url=config.public_object_url,
+        relay=relay,
+        queues=queues,
+        short_path=None if cached is None else ShortPath(s3, cached, keys).respond,
     )
-    if cached is not None:
-        router.short_path = ShortPath(s3, cached, authenticator.cached_access_key).respond
-    return router
 
 
 def main() -> None:

@@ -52,7 +52,7 @@ class Router:
     request therefore still counts as HTTPS after a reverse proxy has terminated TLS.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         env: Env,
         s3: ApiHandler,
@@ -61,6 +61,9 @@ class Router:
         metrics: Metrics,
         access: AccessLog,
         public_url: str = "",
+        relay: ApiHandler | None = None,
+        queues: QueueClient | None = None,
+        short_path: Callable[[Request, int], Response | None] | None = None,
     ) -> None:
         public = urlsplit(public_url)
         self._public_host, self._public_scheme = public.netloc.encode(), public.scheme
@@ -68,10 +71,10 @@ class Router:
         self._random_ids: list[str] = []
         self._s3 = s3
         self._swift = swift
-        self.relay: ApiHandler | None = None  # Handler for IAM and STS requests.
-        self.queues: QueueClient | None = None  # For SQS and SNS requests.
+        self.relay = relay  # Handler for IAM and STS requests.
+        self.queues = queues  # For SQS and SNS requests.
         # Serves some S3 reads from memory, given the request and the time. See `ShortPath`.
-        self.short_path: Callable[[Request, int], Response | None] | None = None
+        self.short_path = short_path
         self.traffic = Traffic(env)
         self._recorder = RequestRecorder(env, metrics, access)
 

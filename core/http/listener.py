@@ -263,8 +263,10 @@ class Listener(ABC):
         *,
         tls: ssl.SSLContext | None = None,
         proxies: TrustedProxies | None = None,
+        immediate: Callable[[Request], Response | None] | None = None,
     ) -> None:
         self.handler = handler
+        self.immediate = immediate  # See `core.http.server.HttpServer`.
         self.tls = tls
         self.proxies = proxies or TrustedProxies()
         limit = connection_limit() if connections_max is None else connections_max

@@ -20,7 +20,7 @@ import asyncio
 import collections
 import logging
 import socket
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from email.utils import formatdate
 from typing import Any
 
@@ -570,8 +570,6 @@ class HttpServer(Listener):
     The optional `immediate` is offered GET and HEAD requests first, outside any task. It returns
     the response that `handler` would return, with a body of bytes, or None to decline.
     """
-
-    immediate: Callable[[Request], Response | None] | None = None
 
     def _connection(self) -> HttpConnection:
         return HttpConnection(self)

@@ -42,6 +42,7 @@ from proxy.encryption.envelope import (
 from proxy.encryption.key_wrapper import KeyWrapper, customer_key_binding, key_required
 from proxy.encryption.view import Part, SseParameters, View
 from store.contract import Change, Check, Finish, LocalReader, Store
+from store.layer import StoreLayer
 from store.master_keys import MasterKeys, NamedKeys
 from store.objects.decision import source_changed, source_unchanged_check
 from store.record import (
@@ -59,7 +60,7 @@ RESERVED_ACCOUNT_PREFIX = (
 )
 
 
-class EncryptedStore:
+class EncryptedStore(StoreLayer):
     """A store that encrypts and decrypts bodies.
 
     `default` applies if neither the request nor the container selects a method; None means no
@@ -76,7 +77,7 @@ class EncryptedStore:
         default: BucketEncryption | None = None,
         view: View = View(),  # noqa: B008 - immutable default
     ) -> None:
-        self._store = store
+        super().__init__(store)
         self._env = env
         self._masters = masters
         self._named_keys = named_keys
@@ -87,30 +88,7 @@ class EncryptedStore:
         self._draft = partial(encrypted_draft, env, shows_md5=view.shows_md5)
         self._to_plaintext = partial(to_plaintext, self._wrapper, view)
         # Operations without a body are delegated directly.
-        self.get_account = store.get_account
-        self.account_attributes = store.account_attributes
-        self.update_account = store.update_account
-        self.list_containers = store.list_containers
-        self.list_container_records = store.list_container_records
-        self.part_bytes = store.part_bytes
-        self.create_container = store.create_container
-        self.get_container = store.get_container
-        self.count_container = store.count_container
-        self.container_attributes = store.container_attributes
-        self.update_container = store.update_container
-        self.delete_container = store.delete_container
-        self.list_objects = store.list_objects
-        self.new_request = store.new_request
-        self.cancel_request = store.cancel_request
-        self.own_blobs = store.own_blobs
-        self.move_object = store.move_object
-        self.discard_objects = store.discard_objects
         self.delete_object = store.delete_object
-        self.delete_version = store.delete_version
-        self.delete_versions = store.delete_versions
-        self.list_versions = store.list_versions
-        self.prune_versions = store.prune_versions
-        self.policies = store.policies
 
     # -- Views ------------------------------------------------------------------------------------
 

@@ -187,7 +187,7 @@ class S3Api:
     of `storage_class.validate_mapping`.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         store: Store,
         env: Env,
@@ -197,6 +197,7 @@ class S3Api:
         domains: Sequence[str] = ("localhost", "s3.localhost"),
         classes: PolicyByClass = MappingProxyType({}),
         quotas: Quotas | None = None,
+        notifier: Notifier | None = None,
     ) -> None:
         self._store = encryption.s3_view(store)
         self._directory = BucketDirectory(env, store)
@@ -205,7 +206,7 @@ class S3Api:
         self._env = env
         self._authenticator = authenticator
         self.region = region
-        self.notifier: Notifier | None = None
+        self.notifier = notifier
         self._classes = classes
         self._domains = tuple(domain.lower() for domain in domains)
         self._hosts: dict[bytes, str] = {}

@@ -10,15 +10,15 @@ import pytest
 from core.errors import Conflict, NotFound, PreconditionFailed, Refused
 from core.limits import INLINE_BYTES_MAX
 from core.real import RealEnv
+from proxy import layers
 from proxy.archive_names import ARCHIVE, DELETED_TYPE
 from proxy.archiving_store import ArchivingStore
 from proxy.encryption.bucket_default import ATTRIBUTE as ENCRYPTION
 from proxy.encryption.bucket_default import BucketEncryption, encode_default
 from proxy.encryption.envelope import CUSTOMER, Method
-from proxy.encryption.store import EncryptedStore
 from proxy.encryption.view import SseParameters
 from store.contract import Store
-from store.master_keys import FixedMasterKeys, StoredKeys
+from store.master_keys import FixedMasterKeys
 from store.record import Draft, ListQuery, ObjectName, ObjectRecord
 from tests.contract.stores import A, C, OnStore, expect_error, object_name, on_store, put, read
 
@@ -35,12 +35,10 @@ def on_archiving(request: pytest.FixtureRequest, on_store: OnStore) -> OnStore:
 
     async def prepared(below: Store, work) -> None:
         env = RealEnv()
-        archiving = ArchivingStore(below, env)
-        store: Store = archiving
+        store: Store = ArchivingStore(below, env)
         if request.param == "encrypted":
             master_keys = FixedMasterKeys(b"m" * 32)
-            store = EncryptedStore(archiving, env, master_keys, StoredKeys(below, env, master_keys))
-            archiving.copy_store = store
+            store = layers.compose(below, env, master_keys)
             rule = BucketEncryption("AES256", "", bucket_key=False, blocks_customer_keys=False)
             await store.update_container(A, C, {ENCRYPTION: encode_default(rule)})
         await store.create_container(A, "old", policy=None, change={})
@@ -136,9 +134,8 @@ def test_sse_c_object_is_neither_archived_nor_replaced(
 
     async def work(below: Store) -> None:
         env = RealEnv()
-        archiving, master_keys = ArchivingStore(below, env), FixedMasterKeys(b"m" * 32)
-        store = EncryptedStore(archiving, env, master_keys, StoredKeys(below, env, master_keys))
-        archiving.copy_store = store
+        master_keys = FixedMasterKeys(b"m" * 32)
+        store = layers.compose(below, env, master_keys)
         await store.create_container(A, "old", policy=None, change={})
         await store.update_container(A, C, {ARCHIVE: "history/old"})
         secret = store.for_request(SseParameters(Method(CUSTOMER, customer_key=b"c" * 32)))

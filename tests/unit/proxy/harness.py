@@ -15,13 +15,13 @@ from urllib.parse import parse_qsl
 from core.aws.caller import AccessKey, IamAttributes
 from core.http.server import Body, Request
 from core.real import RealEnv
-from proxy.archiving_store import ArchivingStore
+from proxy import layers
 from proxy.s3.app import S3Api
 from proxy.swift.app import SwiftApi
 from ring.policy import Policy
+from store.master_keys import FixedMasterKeys
 from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
-from tests.support.encrypted_store import encrypted
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 from tests.unit.proxy.callers import CALLERS, HOST, OWNER_ACCOUNT, make_identity
 from tests.unit.proxy.s3.signer import Signer
@@ -73,8 +73,7 @@ class Harness:
 
     def rebuild_apis(self) -> None:
         """Recreate the API handlers, to drop caches and pick up patched store methods."""
-        archiving = ArchivingStore(self.memory, self.env)
-        self.store = archiving.copy_store = encrypted(archiving, self.env)
+        self.store = layers.compose(self.memory, self.env, FixedMasterKeys(b"m" * 32))
         self._s3 = S3Api(self.store, self.env, self.gate)
         self._swift = SwiftApi(self.store, self.env, self.gate)
 
