@@ -7,11 +7,15 @@ from __future__ import annotations
 
 import ipaddress
 import ssl
+from collections.abc import Mapping
+from typing import Any
 
 from core.api.fault import bad_request
+from core.json_types import JsonObject
 from ringstack.services.load_balancer.api.bodies import check_regex
 from ringstack.services.load_balancer.api.faults import invalid, invalid_option
-from ringstack.services.load_balancer.api.kinds import Row
+from ringstack.services.load_balancer.api.kinds import by_name
+from ringstack.services.load_balancer.tables import tree as tables
 
 HTTP_LISTENERS = ("HTTP", "TERMINATED_HTTPS")
 POOL_PROTOCOLS = {  # By listener protocol. Every listener also accepts PROXY and PROXYV2.
@@ -39,13 +43,13 @@ POLICY_TARGETS = {
 }
 
 
-def certificate_references(listener: Row) -> list[str]:
+def certificate_references(listener: Mapping[str, Any]) -> list[str]:
     """Return the secrets that a listener's row or request body names."""
     default = listener.get("default_tls_container_ref")
     return [*([default] if default else []), *(listener.get("sni_container_refs") or ())]
 
 
-def check_listener(row: Row, balancer: Row) -> None:
+def check_listener(row: tables.ListenerRow, balancer: tables.LoadBalancerRow) -> None:
     """Check a listener's headers, allowed CIDRs and TLS options."""
     protocol = row["protocol"]
     if row["insert_headers"] and protocol not in HTTP_LISTENERS:
@@ -67,7 +71,9 @@ def check_listener(row: Row, balancer: Row) -> None:
                 f"Certificate container references are not allowed on {protocol} "
                 "protocol listeners."
             )
-        if options := [name for name in (*TLS_DEFAULTS, "hsts_max_age") if row[name] is not None]:
+        if options := [
+            name for name in (*TLS_DEFAULTS, "hsts_max_age") if row.get(name) is not None
+        ]:
             raise invalid(f"{options[0]} requires the TERMINATED_HTTPS protocol.")
         return
     if not certificate_references(row):
@@ -75,8 +81,8 @@ def check_listener(row: Row, balancer: Row) -> None:
             "An SNI or default certificate container reference must be provided for "
             "TERMINATED_HTTPS protocol listeners."
         )
-    row |= {name: row[name] or default for name, default in TLS_DEFAULTS.items()}
-    if older := [name for name in row["tls_ciphers"].split(":") if name not in TLS13_SUITES]:
+    by_name(row).update({name: row.get(name) or value for name, value in TLS_DEFAULTS.items()})
+    if older := [name for name in str(row["tls_ciphers"]).split(":") if name not in TLS13_SUITES]:
         if unknown := [name for name in older if name.startswith("TLS_")]:
             raise invalid_option(unknown[0], "tls_ciphers")
         try:
@@ -85,7 +91,7 @@ def check_listener(row: Row, balancer: Row) -> None:
             raise invalid_option(row["tls_ciphers"], "tls_ciphers") from None
 
 
-def check_protocols(listener: Row, pool: Row) -> None:
+def check_protocols(listener: tables.ListenerRow, pool: tables.PoolRow) -> None:
     """Check that a listener can send its traffic to a pool."""
     if pool["protocol"] not in {"PROXY", "PROXYV2", *POOL_PROTOCOLS[listener["protocol"]]}:
         raise invalid(
@@ -94,10 +100,10 @@ def check_protocols(listener: Row, pool: Row) -> None:
         )
 
 
-def check_pool(row: Row) -> None:
+def check_pool(row: tables.PoolRow) -> None:
     """Check a pool's required attributes and its session persistence."""
     for name in ("protocol", "lb_algorithm"):
-        if row[name] is None:
+        if row.get(name) is None:
             raise bad_request(f"Invalid input for field/attribute {name}. Mandatory field missing.")
     if persistence := row["session_persistence"]:
         kind, cookie_name = persistence["type"], persistence.get("cookie_name")
@@ -114,15 +120,15 @@ def check_pool(row: Row) -> None:
         row["session_persistence"] = {"type": kind, "cookie_name": cookie_name}
 
 
-def check_monitor(row: Row) -> None:
+def check_monitor(row: tables.HealthMonitorRow) -> None:
     """Check that only an HTTP or HTTPS monitor has HTTP options."""
     if row["type"] not in {"HTTP", "HTTPS"}:
         for name in (*HTTP_DEFAULTS, "http_version", "domain_name"):
-            if row[name] is not None:
+            if row.get(name) is not None:
                 raise invalid_option(name, f"health monitors of type {row['type']}")
         return
-    row |= {name: row[name] or default for name, default in HTTP_DEFAULTS.items()}
-    row["expected_codes"] = row["expected_codes"].replace(" ", "")
+    by_name(row).update({name: row.get(name) or value for name, value in HTTP_DEFAULTS.items()})
+    row["expected_codes"] = str(row["expected_codes"]).replace(" ", "")
     row["http_version"] = float(row["http_version"] or 1.0)
     if row["http_version"] not in {1.0, 1.1}:
         raise invalid_option(row["http_version"], "http_version")
@@ -130,17 +136,17 @@ def check_monitor(row: Row) -> None:
         raise invalid_option("http_version 1.0", "health monitors with a domain_name")
 
 
-def check_policy(row: Row, values: Row) -> None:
+def check_policy(row: tables.L7PolicyRow, values: JsonObject) -> None:
     """Check an L7 policy's target. In the request's `values`, a target implies its action."""
     actions = [action for action, target in POLICY_TARGETS.items() if values.get(target)]
     row["action"] = values.get("action") or (actions[0] if actions else row["action"])
     for action, target in POLICY_TARGETS.items():
-        if action == row["action"] and not row[target]:
+        if action == row["action"] and not row.get(target):
             raise bad_request(f"Invalid L7 Policy arguments: {action} requires {target}")
         if action != row["action"]:
             if action in actions:
                 raise bad_request(f"Invalid L7 Policy arguments: {target} requires {action}")
-            row[target] = None
+            by_name(row)[target] = None
     if row["redirect_url"] or row["redirect_prefix"]:
         row["redirect_http_code"] = row["redirect_http_code"] or 302
     elif values.get("redirect_http_code"):
@@ -149,7 +155,7 @@ def check_policy(row: Row, values: Row) -> None:
         row["redirect_http_code"] = None
 
 
-def check_rule(row: Row, values: Row) -> None:
+def check_rule(row: tables.L7RuleRow, values: JsonObject) -> None:
     """Check an L7 rule's key and comparison."""
     try:
         if row["type"] not in {"HEADER", "COOKIE"}:

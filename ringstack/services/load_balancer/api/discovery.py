@@ -6,8 +6,9 @@ from functools import partial
 
 from core.api.call import ApiRequest
 from core.api.route import PUBLIC, Route
+from core.json_types import JsonObject
 from ringstack.services.load_balancer.api.faults import missing
-from ringstack.services.load_balancer.api.kinds import PROVIDERS, Row
+from ringstack.services.load_balancer.api.kinds import PROVIDERS
 from ringstack.services.load_balancer.api.resources import ROOT
 from ringstack.services.load_balancer.api.views import select_fields
 from ringstack.services.load_balancer.rules import PREFIX
@@ -39,7 +40,7 @@ def discovery_routes() -> list[Route]:
     return routes
 
 
-async def _versions(call: ApiRequest) -> Row:
+async def _versions(call: ApiRequest) -> JsonObject:
     links = [{"rel": "self", "href": call.url("v2")}]
     return {
         "versions": [
@@ -53,7 +54,7 @@ async def _versions(call: ApiRequest) -> Row:
     }
 
 
-async def _list(key: str, items: list[Row], call: ApiRequest) -> Row:
+async def _list(key: str, items: list[JsonObject], call: ApiRequest) -> JsonObject:
     call.allow(of={"project_id": call.identity.project_id})
     if (provider := call.variables.get("provider")) and provider not in PROVIDERS:
         raise missing("Provider", provider)

@@ -5,9 +5,11 @@ from __future__ import annotations
 import ipaddress
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from typing import Any, cast
 
 from core.api.context import RequestContext
 from core.api.fault import bad_request, conflict
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from ringstack.services.key_manager.secret_api import TlsCertificate
@@ -26,7 +28,9 @@ from ringstack.services.load_balancer.api.kinds import (
     PROVIDERS,
     QUOTA,
     Kind,
-    Row,
+    R,
+    by_name,
+    is_kind,
 )
 from ringstack.services.load_balancer.api.vip import allocate_vip
 from ringstack.services.load_balancer.db.operating import NO_MONITOR, OFFLINE
@@ -38,15 +42,17 @@ from ringstack.services.load_balancer.db.provisioning import (
     begin_change,
 )
 from ringstack.services.load_balancer.service import Service
-from ringstack.services.load_balancer.tables.tree import certificate
+from ringstack.services.load_balancer.tables import tree as tables
+from ringstack.services.load_balancer.tables.tree import ResourceRow
 
+PARENTS: tuple[Kind[Any], ...] = (POOL, L7POLICY, LISTENER)
 RULES_PER_POLICY_MAX = 50
 CREATIONS_MAX = 1200  # In one request, which holds the database's write lock.
 # In one load balancer. HAProxy has a copy of a pool or certificate for each listener that uses it.
 SERVERS_MAX, CERTIFICATES_MAX = 2000, 100
 
 
-def _kinds_in(kind: Kind, values: Row) -> Iterator[str]:
+def _kinds_in(kind: Kind[Any], values: JsonObject) -> Iterator[str]:
     """Yield the type of each resource that a body creates. A pool's name alone is a reference."""
     yield kind.name
     pools = [*(values.get("pools") or ()), values.get("default_pool"), values.get("redirect_pool")]
@@ -74,15 +80,15 @@ class Editor:
         certificates: Mapping[str, TlsCertificate],
     ) -> None:
         self._db, self._service, self._call, self._certificates = db, service, call, certificates
-        self._rows: dict[Kind, dict[str, Row]] = {kind: {} for kind in KINDS}
-        self._new_pools: dict[str, Row] = {}  # By name.
-        self._balancer: Row = {}
+        self._rows: dict[Kind[Any], dict[str, Any]] = {kind: {} for kind in KINDS}
+        self._new_pools: dict[str, tables.PoolRow] = {}  # By name.
+        self._balancer: tables.LoadBalancerRow  # Set by `load`, or by the creation of the row.
         self._creations = 0
         self._endpoints: set[tuple[str, object]] = set()  # Each member's pool ID and endpoint.
         self._rule_counts = Counter[str]()  # By policy ID.
-        self._moved: dict[str, Row] = {}  # The policies whose new position is not stored yet.
+        self._moved: dict[str, tables.L7PolicyRow] = {}  # Their new positions are not stored yet.
 
-    async def load(self, balancer_id: str, target: Kind) -> None:
+    async def load(self, balancer_id: str, target: Kind[Any]) -> None:
         """Read a tree in order to change a resource of the type `target`; 409 if it is pending."""
         for kind in KINDS:
             column = "id" if kind is BALANCER else "loadbalancer_id"
@@ -98,7 +104,7 @@ class Editor:
                 else f"Load Balancer {balancer_id} is immutable and cannot be updated."
             )
 
-    async def check_quotas(self, project_id: str, kind: Kind, values: Row) -> None:
+    async def check_quotas(self, project_id: str, kind: Kind[Any], values: JsonObject) -> None:
         """Reject a body whose nested resources exceed a quota, before the first one is created."""
         if (counts := Counter(_kinds_in(kind, values))).total() > 1:
             await QUOTA.check(self._db, project_id, counts)
@@ -134,16 +140,16 @@ class Editor:
                 "each listener that uses its pool."
             )
 
-    def _count_deleted(self, kind: Kind) -> int:
+    def _count_deleted(self, kind: Kind[Any]) -> int:
         return len(self._rows[kind]) - len(self.select(kind))
 
-    def get(self, kind: Kind, row_id: str) -> Row:
+    def get(self, kind: Kind[R], row_id: str) -> R:
         """Return a row of this tree, or raise Fault 404."""
         if row_id not in self._rows[kind]:
             raise missing(kind.label, row_id)
-        return self._rows[kind][row_id]
+        return cast("R", self._rows[kind][row_id])
 
-    def select(self, kind: Kind, **columns: object) -> list[Row]:
+    def select(self, kind: Kind[R], **columns: object) -> list[R]:
         """Return the rows with the given values, except those that are being deleted."""
         return [
             row
@@ -151,7 +157,7 @@ class Editor:
             if row["provisioning_status"] != PENDING_DELETE and columns.items() <= row.items()
         ]
 
-    async def create(self, kind: Kind, values: Row) -> Row:
+    async def create(self, kind: Kind[R], values: JsonObject) -> R:
         """Create a resource and the resources that its body contains.
 
         `values` includes the ID of the parent. For a load balancer, it includes the project ID.
@@ -160,7 +166,7 @@ class Editor:
         if self._creations > CREATIONS_MAX:
             raise invalid(f"A request may create at most {CREATIONS_MAX} resources.")
         values = {name: value for name, value in values.items() if value is not None}
-        project_id = self._balancer.get("project_id") or values["project_id"]
+        project_id = values["project_id"] if kind is BALANCER else self._balancer["project_id"]
         if {values.get(name) or project_id for name in ("project_id", "tenant_id")} != {project_id}:
             raise invalid("project_id must be the project of the load balancer.")
         for name in ("default_pool", "redirect_pool"):
@@ -168,8 +174,8 @@ class Editor:
                 if f"{name}_id" in values:
                     raise invalid(f"{name} and {name}_id cannot be used together.")
                 values[f"{name}_id"] = (await self._nested_pool(values[name]))["id"]
-        row = {str(name): values.get(name, kind.default(name)) for name in kind.table.c.keys()}  # noqa: SIM118
-        row |= {
+        columns = {str(c.key): values.get(c.key, kind.default(c.key)) for c in kind.table.c}
+        columns |= {
             "id": self._service.new_id(),
             "project_id": project_id,
             "provisioning_status": PENDING_CREATE,
@@ -177,22 +183,23 @@ class Editor:
             # The offset keeps the order of the resources of one request.
             "created_us": self._service.now_us() + len(self._rows[kind]),
         }
-        if kind is BALANCER:
+        row = cast("ResourceRow", columns)
+        if is_kind(row, kind, BALANCER):
             if row["provider"] not in PROVIDERS:
                 raise bad_request(f"Provider '{row['provider']}' is not enabled.")
             await allocate_vip(self._db, self._service, self._call, row)
             self._balancer = row
         else:
-            row["loadbalancer_id"] = self._balancer["id"]
+            columns["loadbalancer_id"] = self._balancer["id"]
             await self._check_new(kind, row)
         await self._check(kind, row, values)
-        await rows.insert(self._db, kind.table, row)
+        await rows.insert(self._db, kind.table, cast("R", row))
         self._rows[kind][row["id"]] = row
         await self._after_write(kind, row, values)
         await self._create_nested(kind, row, values)
-        return row
+        return cast("R", row)
 
-    async def _create_nested(self, kind: Kind, row: Row, values: Row) -> None:
+    async def _create_nested(self, kind: Kind[Any], row: ResourceRow, values: JsonObject) -> None:
         for pool in values.get("pools", ()):
             await self._nested_pool(pool)
         for child in CHILDREN.get(kind, ()):
@@ -205,7 +212,7 @@ class Editor:
                 raise conflict("This listener already has a default pool")
             await self.update(LISTENER, listener, {"default_pool_id": row["id"]})
 
-    async def _nested_pool(self, values: Row) -> Row:
+    async def _nested_pool(self, values: JsonObject) -> tables.PoolRow:
         name = values.get("name") or ""
         if values.keys() == {"name"}:
             if name not in self._new_pools:
@@ -216,18 +223,15 @@ class Editor:
             self._new_pools[name] = await self.create(POOL, values)
         return self._new_pools[name]
 
-    async def update(self, kind: Kind, row: Row, values: Row) -> None:
+    async def update(self, kind: Kind[Any], row: ResourceRow, values: JsonObject) -> None:
         """Change a row of this tree. A null value restores the default."""
-        row |= {
-            name: kind.default(name) if value is None else value
-            for name, value in values.items()
-            if name in row and name != "project_id"
-        }
+        for name in values.keys() & row.keys() - {"project_id"}:
+            by_name(row)[name] = kind.default(name) if values[name] is None else values[name]
         await self._check(kind, row, values)
         await rows.update(self._db, kind.table, row["id"], row)
         await self._after_write(kind, row, values)
 
-    async def delete(self, kind: Kind, row: Row) -> None:
+    async def delete(self, kind: Kind[Any], row: ResourceRow) -> None:
         """Mark a row of this tree and the rows below it as `PENDING_DELETE`."""
         if kind is POOL and (policies := self.select(L7POLICY, redirect_pool_id=row["id"])):
             raise conflict(f"Pool {row['id']} is in use by L7 policy {policies[0]['id']}")
@@ -237,10 +241,12 @@ class Editor:
             for child_row in self.select(child, **{f"{kind.name}_id": row["id"]}):
                 await self.delete(child, child_row)
         await self._write(kind, row, provisioning_status=PENDING_DELETE)
-        if kind is L7POLICY:
+        if is_kind(row, kind, L7POLICY):
             self._renumber(row)
 
-    async def replace_members(self, pool_id: str, members: list[Row], *, keep_others: bool) -> None:
+    async def replace_members(
+        self, pool_id: str, members: list[JsonObject], *, keep_others: bool
+    ) -> None:
         """Create or update members by address and port, and delete the pool's other members."""
         current = {_endpoint(row): row for row in self.select(MEMBER, pool_id=pool_id)}
         if len({_endpoint(values) for values in members}) < len(members):
@@ -258,21 +264,21 @@ class Editor:
         for row in () if keep_others else current.values():
             await self.delete(MEMBER, row)
 
-    async def _check_new(self, kind: Kind, row: Row) -> None:
+    async def _check_new(self, kind: Kind[Any], row: ResourceRow) -> None:
         """Check the attributes that cannot change later."""
         port = row.get("protocol_port")
-        if kind is LISTENER and self.select(LISTENER, protocol_port=port):
+        if is_kind(row, kind, LISTENER) and self.select(LISTENER, protocol_port=port):
             raise conflict(
                 "Another Listener on this Load Balancer is already using protocol "
                 f"{row['protocol']} and protocol_port {port}"
             )
-        if kind is MONITOR and self.select(MONITOR, pool_id=row["pool_id"]):
+        if is_kind(row, kind, MONITOR) and self.select(MONITOR, pool_id=row["pool_id"]):
             raise conflict("This pool already has a health monitor")
-        if kind is L7RULE:
+        if is_kind(row, kind, L7RULE):
             self._rule_counts[row["l7policy_id"]] += 1
             if self._rule_counts[row["l7policy_id"]] > RULES_PER_POLICY_MAX:
                 raise conflict(f"Too many rules on L7 policy {row['l7policy_id']}")
-        if kind is MEMBER:
+        if is_kind(row, kind, MEMBER):
             if (key := (row["pool_id"], _endpoint(row))) in self._endpoints:
                 raise conflict(
                     f"Another member on this pool is already using ip {row['address']} on "
@@ -286,8 +292,9 @@ class Editor:
             if not self.select(MONITOR, pool_id=row["pool_id"]):
                 row["operating_status"] = NO_MONITOR
 
-    async def _check(self, kind: Kind, row: Row, values: Row) -> None:
-        if kind is BALANCER and (row["vip_sg_ids"] or row["version"]) and "vip_sg_ids" in values:
+    async def _check(self, kind: Kind[Any], row: ResourceRow, values: JsonObject) -> None:
+        has_groups = "vip_sg_ids" in values
+        if is_kind(row, kind, BALANCER) and (row["vip_sg_ids"] or row["version"]) and has_groups:
             for listener in self.select(LISTENER):
                 checks.check_listener(listener, row)
             groups = await self._service.networks.group_names(
@@ -295,17 +302,17 @@ class Editor:
             )
             if unknown := sorted(set(row["vip_sg_ids"]) - groups.keys()):
                 raise missing("Security group", unknown[0], 400)
-        elif kind is LISTENER:
+        elif is_kind(row, kind, LISTENER):
             checks.check_listener(row, self._balancer)
             if row["default_pool_id"]:
                 checks.check_protocols(row, self.get(POOL, row["default_pool_id"]))
-        elif kind is POOL:
+        elif is_kind(row, kind, POOL):
             checks.check_pool(row)
-        elif kind is MONITOR:
+        elif is_kind(row, kind, MONITOR):
             checks.check_monitor(row)
-        elif kind is L7RULE:
+        elif is_kind(row, kind, L7RULE):
             checks.check_rule(row, values)
-        elif kind is L7POLICY:
+        elif is_kind(row, kind, L7POLICY):
             listener = self.get(LISTENER, row["listener_id"])
             if listener["protocol"] not in checks.HTTP_LISTENERS:
                 raise invalid(
@@ -315,34 +322,37 @@ class Editor:
             if row["redirect_pool_id"]:
                 checks.check_protocols(listener, self.get(POOL, row["redirect_pool_id"]))
 
-    async def _after_write(self, kind: Kind, row: Row, values: Row) -> None:
+    async def _after_write(self, kind: Kind[Any], row: ResourceRow, values: JsonObject) -> None:
         await self._mark_pending(kind, row)
-        if kind is L7POLICY:
+        if is_kind(row, kind, L7POLICY):
             self._renumber(row)
-        elif kind is LISTENER and row["protocol"] == "TERMINATED_HTTPS":
+        elif is_kind(row, kind, LISTENER) and row["protocol"] == "TERMINATED_HTTPS":
             used = map(checks.certificate_references, self.select(LISTENER))
             if sum(len(set(references)) for references in used) > CERTIFICATES_MAX:
                 raise conflict(
                     f"A load balancer can have at most {CERTIFICATES_MAX} certificates. A "
                     "certificate counts once for each listener that uses it."
                 )
-            requested, column = set(checks.certificate_references(values)), certificate.c.reference
+            requested, column = (
+                set(checks.certificate_references(values)),
+                tables.certificate.c.reference,
+            )
             unchanged = sorted(set(checks.certificate_references(row)) - requested)
             await rows.delete(
                 self._db,
-                certificate,
-                certificate.c.listener_id == row["id"],
+                tables.certificate,
+                tables.certificate.c.listener_id == row["id"],
                 column.not_in(unchanged),
             )
             for reference in sorted(requested):
                 sealed = self._service.secrets.seal(row["id"], self._certificates[reference])
                 await rows.insert(
                     self._db,
-                    certificate,
+                    tables.certificate,
                     {"listener_id": row["id"], "reference": reference, "sealed": sealed},
                 )
 
-    def _renumber(self, policy: Row) -> None:
+    def _renumber(self, policy: tables.L7PolicyRow) -> None:
         """Give a listener's policies the positions from 1, with `policy` at its own position."""
         others = self.select(L7POLICY, listener_id=policy["listener_id"])
         ordered = sorted(
@@ -355,22 +365,22 @@ class Editor:
                 row["position"] = position
                 self._moved[row["id"]] = row
 
-    async def _mark_pending(self, kind: Kind, row: Row) -> None:
+    async def _mark_pending(self, kind: Kind[Any], row: ResourceRow) -> None:
         """Set `PENDING_UPDATE` on a row and on the pool, policy and listeners above it."""
         if row["provisioning_status"] not in PENDING:
             await self._write(
                 kind, row, provisioning_status=PENDING_UPDATE, updated_us=self._service.now_us()
             )
-        for parent in (POOL, L7POLICY, LISTENER):
-            if parent_id := row.get(f"{parent.name}_id"):
+        for parent in PARENTS:
+            if parent_id := by_name(row).get(f"{parent.name}_id"):
                 await self._mark_pending(parent, self.get(parent, parent_id))
         for listener in self.select(LISTENER, default_pool_id=row["id"]) if kind is POOL else ():
             await self._mark_pending(LISTENER, listener)
 
-    async def _write(self, kind: Kind, row: Row, **changes: object) -> None:
-        row |= changes
+    async def _write(self, kind: Kind[Any], row: ResourceRow, **changes: object) -> None:
+        by_name(row).update(changes)
         await rows.update(self._db, kind.table, row["id"], changes)
 
 
-def _endpoint(member: Row) -> tuple[object, int]:
+def _endpoint(member: Mapping[str, Any]) -> tuple[object, int]:
     return ipaddress.ip_address(member["address"]), member["protocol_port"]

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Generic, TypeGuard, TypeVar, cast
 
 from core.api.fault import Fault
+from core.json_types import JsonObject
 from core.sql.quota import Quota
 from core.sql.table import Table
 from ringstack.services.load_balancer.api import bodies
 from ringstack.services.load_balancer.tables import tree as tables
+from ringstack.services.load_balancer.tables.tree import ResourceRow
 
-Row = dict[str, Any]
+R = TypeVar("R", bound=ResourceRow)
 STATISTICS = ("active_connections", "bytes_in", "bytes_out", "request_errors", "total_connections")
 PROVIDERS = {
     "amphora": "The Octavia Amphora driver.",
@@ -21,7 +23,7 @@ PROVIDERS = {
 
 
 @dataclass(frozen=True, eq=False)
-class Kind:
+class Kind(Generic[R]):
     """A resource type.
 
     Attributes:
@@ -36,13 +38,13 @@ class Kind:
     name: str
     plural: str
     label: str
-    table: Table[Any]
+    table: Table[R]
     create_body: type
     update_body: type
-    defaults: Row = field(default_factory=dict)
-    constants: Row = field(default_factory=dict)
+    defaults: JsonObject = field(default_factory=dict)
+    constants: JsonObject = field(default_factory=dict)
     hidden: tuple[str, ...] = ("loadbalancer_id",)
-    parent: Kind | None = None
+    parent: Kind[Any] | None = None
 
     @property
     def key(self) -> str:
@@ -53,6 +55,16 @@ class Kind:
         """Return the value of a column that a request omits or sets to null."""
         common = {"name": "", "description": "", "admin_state_up": True, "tags": []}
         return (common | self.defaults).get(column)
+
+
+def is_kind(_row: ResourceRow, actual: Kind[Any], expected: Kind[R]) -> TypeGuard[R]:
+    """Return True if a row of the type `actual` has the type `expected`, and narrow the row."""
+    return actual is expected
+
+
+def by_name(row: ResourceRow) -> JsonObject:
+    """Return the same row, for access to columns whose names are known only at run time."""
+    return cast("JsonObject", row)
 
 
 BALANCER = Kind(
@@ -143,9 +155,9 @@ L7RULE = Kind(
     hidden=("loadbalancer_id", "l7policy_id"),
     parent=L7POLICY,
 )
-KINDS = (BALANCER, LISTENER, POOL, MEMBER, MONITOR, L7POLICY, L7RULE)
+KINDS: tuple[Kind[Any], ...] = (BALANCER, LISTENER, POOL, MEMBER, MONITOR, L7POLICY, L7RULE)
 # The types whose rows belong to a row of another type, and are deleted with it.
-CHILDREN = {
+CHILDREN: dict[Kind[Any], tuple[Kind[Any], ...]] = {
     BALANCER: (LISTENER, POOL),
     LISTENER: (L7POLICY,),
     POOL: (MEMBER, MONITOR),

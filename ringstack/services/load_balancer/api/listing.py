@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import Any
 
 import sqlalchemy as sa
 
@@ -11,16 +12,18 @@ from core.api.fault import bad_request
 from core.api.fields import parse_boolean
 from core.api.paging import PAGE_PARAMETERS, Dialect, page_url
 from core.api.query import TAG_FILTERS, matches_tags
+from core.json_types import JsonObject
 from core.sql.database import Connection
 from core.sql.paging import RowFilter, fetch_page
 from core.sql.rows import Condition
-from ringstack.services.load_balancer.api.kinds import MONITOR, POOL, Kind, Row
+from ringstack.services.load_balancer.api.kinds import MONITOR, POOL, Kind
 from ringstack.services.load_balancer.api.views import (
     POOL_LISTENERS,
     own_attributes,
     render,
     select_fields,
 )
+from ringstack.services.load_balancer.tables.tree import ResourceRow
 
 DIALECT = Dialect(
     default_direction="asc",
@@ -36,8 +39,8 @@ ALIASES = {"tenant_id": "project_id", "load_balancer_id": "loadbalancer_id"}
 
 
 async def list_page(
-    db: Connection, call: ApiRequest, kind: Kind, url: str, scope: Condition
-) -> Row:
+    db: Connection, call: ApiRequest, kind: Kind[Any], url: str, scope: Condition
+) -> JsonObject:
     """Return the body of a list of the rows in `scope`; Fault 400 for an invalid parameter."""
     query, table = call.query, kind.table
     columns = {
@@ -69,7 +72,7 @@ async def list_page(
         name: set(",".join(query.values(name)).split(",")) for name in TAG_FILTERS if name in query
     }
 
-    def accepts(row: Row) -> bool:
+    def accepts(row: ResourceRow) -> bool:
         view = own_attributes(kind, row)
         return matches_tags(row["tags"], tags) and all(
             str(view[name]).lower() == text for name, text in attributes.items()

@@ -7,12 +7,13 @@ import sqlalchemy as sa
 from core.api.call import ApiRequest
 from core.api.route import Route
 from core.api.validation import wrapped
+from core.json_types import JsonObject
 from core.service.base import Component
 from core.sql import rows
 from core.sql.table import ID_CHARS
 from ringstack.services.load_balancer.api.bodies import QuotaUpdate
 from ringstack.services.load_balancer.api.faults import invalid
-from ringstack.services.load_balancer.api.kinds import QUOTA, Row
+from ringstack.services.load_balancer.api.kinds import QUOTA
 from ringstack.services.load_balancer.api.resources import ROOT, listed_project
 from ringstack.services.load_balancer.api.views import select_fields
 from ringstack.services.load_balancer.rules import PREFIX
@@ -37,7 +38,7 @@ class Quotas(Component[Service]):
             Route("DELETE", item, f"{rule}:delete", self._reset, 202),
         ]
 
-    async def _list(self, call: ApiRequest) -> Row:
+    async def _list(self, call: ApiRequest) -> JsonObject:
         statement = sa.select(limits.owner).distinct().order_by(limits.owner)
         if (project_id := listed_project(call)) is not None:
             statement = statement.where(limits.owner == project_id)
@@ -49,22 +50,22 @@ class Quotas(Component[Service]):
             ]
         return {"quotas": [select_fields(call.query, view) for view in quotas], "quotas_links": []}
 
-    async def _defaults(self, call: ApiRequest) -> Row:
+    async def _defaults(self, call: ApiRequest) -> JsonObject:
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
             return {"quota": _view(await QUOTA.get_defaults(db))}
 
-    async def _show(self, call: ApiRequest) -> Row:
+    async def _show(self, call: ApiRequest) -> JsonObject:
         call.allow()
         async with self._database.read() as db:
             view = _view(await QUOTA.get_limits(db, call.variables["project_id"]))
         return {"quota": select_fields(call.query, view)}
 
-    async def _update(self, call: ApiRequest) -> Row:
+    async def _update(self, call: ApiRequest) -> JsonObject:
         call.allow()
         if len(project_id := call.variables["project_id"]) > ID_CHARS:
             raise invalid(f"A project ID has at most {ID_CHARS} characters.")
-        values: Row = dict(call.body_as(QuotaUpdate))
+        values: JsonObject = dict(call.body_as(QuotaUpdate))
         async with self._database.write() as db:
             defaults = await QUOTA.get_defaults(db)
             for key, limit in values.items():
@@ -80,5 +81,5 @@ class Quotas(Component[Service]):
             await QUOTA.reset(db, call.variables["project_id"])
 
 
-def _view(amounts: dict[str, int]) -> Row:
+def _view(amounts: dict[str, int]) -> JsonObject:
     return amounts | {old: amounts[name] for old, name in DEPRECATED.items()}

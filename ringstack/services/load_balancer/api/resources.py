@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Annotated, cast
+from typing import Annotated, Any, cast
 
 import sqlalchemy as sa
 
@@ -12,6 +12,7 @@ from core.api.fault import bad_request
 from core.api.route import Handler, Route
 from core.api.validation import length, wrapped
 from core.errors import NotFound
+from core.json_types import JsonObject
 from core.service.base import Component
 from core.sql import rows
 from core.sql.database import Connection
@@ -29,20 +30,20 @@ from ringstack.services.load_balancer.api.kinds import (
     POOL,
     STATISTICS,
     Kind,
-    Row,
+    R,
 )
 from ringstack.services.load_balancer.api.listing import list_page
 from ringstack.services.load_balancer.db.provisioning import begin_failover
 from ringstack.services.load_balancer.db.tree import load_tree
 from ringstack.services.load_balancer.rules import PREFIX
 from ringstack.services.load_balancer.service import Service
-from ringstack.services.load_balancer.tables.tree import LoadBalancerRow
+from ringstack.services.load_balancer.tables.tree import ResourceRow
 
 ROOT = "/v2/lbaas"
 BODY_BYTES_MAX = 1024 * 1024
 MEMBERS = Annotated[list[bodies.NewMember], length(0, 1000)]
 # The types that the body of a new resource may name as its parent.
-BODY_PARENTS = {
+BODY_PARENTS: dict[Kind[Any], tuple[Kind[Any], ...]] = {
     LISTENER: (BALANCER,),
     POOL: (BALANCER, LISTENER),
     MONITOR: (POOL,),
@@ -53,7 +54,7 @@ BODY_PARENTS = {
 class Resources(Component[Service]):
     """The handlers of one resource type. As in Octavia, another project's resource gives 403."""
 
-    def __init__(self, service: Service, kind: Kind) -> None:
+    def __init__(self, service: Service, kind: Kind[Any]) -> None:
         super().__init__(service)
         self._kind = kind
         parent = f"/{kind.parent.plural}/{{{kind.parent.name}_id}}" if kind.parent else ""
@@ -96,7 +97,7 @@ class Resources(Component[Service]):
             yield route("GET", f"{item}/statuses", "get_status", self._statuses)
             yield route("PUT", f"{item}/failover", "put_failover", self._failover, 202)
 
-    async def _list(self, call: ApiRequest) -> Row:
+    async def _list(self, call: ApiRequest) -> JsonObject:
         kind, table = self._kind, self._kind.table
         async with self._database.read() as db:
             if kind.parent:
@@ -109,18 +110,18 @@ class Resources(Component[Service]):
             url = call.base + self._path.format_map(call.variables)
             return await list_page(db, call, kind, url, scope)
 
-    async def _show(self, call: ApiRequest) -> Row:
+    async def _show(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
             view = await self._view(db, (await _authorized(db, call, self._kind))["id"])
         return {self._kind.key: views.select_fields(call.query, view)}
 
-    async def _view(self, db: Connection, row_id: str) -> Row:
+    async def _view(self, db: Connection, row_id: str) -> JsonObject:
         page = await rows.filter_by(db, self._kind.table, id=row_id)
         return (await views.render(db, self._kind, page))[0]
 
-    async def _create(self, call: ApiRequest) -> Row:
+    async def _create(self, call: ApiRequest) -> JsonObject:
         kind = self._kind
-        values: Row = call.body_as(kind.create_body) | call.variables
+        values: JsonObject = call.body_as(kind.create_body) | call.variables
         if kind is BALANCER:
             values["project_id"] = (
                 values.get("project_id") or values.get("tenant_id") or call.identity.project_id
@@ -139,7 +140,7 @@ class Resources(Component[Service]):
             view = await self._view(db, row["id"])
             return {kind.key: await views.expand(db, kind, view) if kind is BALANCER else view}
 
-    async def _target(self, db: Connection, call: ApiRequest, values: Row) -> Row:
+    async def _target(self, db: Connection, call: ApiRequest, values: JsonObject) -> ResourceRow:
         """Authorize a request, and return the row that it updates or below which it creates."""
         kind = self._kind
         if f"{kind.name}_id" in call.variables:
@@ -148,13 +149,15 @@ class Resources(Component[Service]):
             return await _authorized(db, call, kind.parent)
         if kind is BALANCER:
             call.allow(of={"project_id": values["project_id"]})
-            return values
+            return cast("ResourceRow", values)  # Callers read only its project.
         for parent in BODY_PARENTS[kind]:
             if parent_id := values.get(f"{parent.name}_id"):
                 return await _authorized(db, call, parent, parent_id)
         raise invalid("Must provide at least one of: loadbalancer_id, listener_id")
 
-    async def _load_certificates(self, call: ApiRequest, values: Row) -> dict[str, TlsCertificate]:
+    async def _load_certificates(
+        self, call: ApiRequest, values: JsonObject
+    ) -> dict[str, TlsCertificate]:
         """Read and parse the request's certificates, which is too slow for a write transaction."""
         listeners = [values, *(values.get("listeners") or ())]
         references = {name for listener in listeners for name in certificate_references(listener)}
@@ -176,18 +179,18 @@ class Resources(Component[Service]):
         self,
         db: Connection,
         call: ApiRequest,
-        kind: Kind,
+        kind: Kind[R],
         certificates: dict[str, TlsCertificate] | None = None,
-    ) -> tuple[Editor, Row]:
+    ) -> tuple[Editor, R]:
         """Return an editor for the tree of the resource in the request's path, and its row."""
         row = await _authorized(db, call, kind)
         editor = Editor(db, self._service, call, certificates or {})
         await editor.load(_balancer_id(row), kind)
         return editor, editor.get(kind, row["id"])
 
-    async def _update(self, call: ApiRequest) -> Row:
+    async def _update(self, call: ApiRequest) -> JsonObject:
         kind = self._kind
-        values: Row = call.body_as(kind.update_body)
+        values: JsonObject = call.body_as(kind.update_body)
         certificates = await self._load_certificates(call, values)
         async with self._database.write() as db:
             editor, row = await self._edit(db, call, kind, certificates)
@@ -216,21 +219,19 @@ class Resources(Component[Service]):
     async def _failover(self, call: ApiRequest) -> None:
         async with self._database.write() as db:
             _, row = await self._edit(db, call, BALANCER)
-            await begin_failover(db, self._service, cast("LoadBalancerRow", row))
+            await begin_failover(db, self._service, row)
 
-    async def _statistics(self, call: ApiRequest) -> Row:
+    async def _statistics(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
             listeners = [row := await _authorized(db, call, self._kind)]
             if self._kind is BALANCER:
                 listeners = await rows.filter_by(db, LISTENER.table, loadbalancer_id=row["id"])
         return {"stats": {name: sum(row[name] for row in listeners) for name in STATISTICS}}
 
-    async def _statuses(self, call: ApiRequest) -> Row:
+    async def _statuses(self, call: ApiRequest) -> JsonObject:
         async with self._database.read() as db:
             row = await _authorized(db, call, BALANCER)
-            return {
-                "statuses": views.status_tree(await load_tree(db, cast("LoadBalancerRow", row)))
-            }
+            return {"statuses": views.status_tree(await load_tree(db, row))}
 
 
 def listed_project(call: ApiRequest) -> str | None:
@@ -243,17 +244,17 @@ def listed_project(call: ApiRequest) -> str | None:
     return requested or call.identity.project_id
 
 
-async def _authorized(db: Connection, call: ApiRequest, kind: Kind, row_id: str = "") -> Row:
+async def _authorized(db: Connection, call: ApiRequest, kind: Kind[R], row_id: str = "") -> R:
     """Return a row, by default the one in the path, after enforcing the route's policy rule."""
     call.not_found_is_public = True
     row_id = row_id or call.variables[f"{kind.name}_id"]
-    row: Row | None = await rows.by_id(db, kind.table, row_id)
+    row = await rows.by_id(db, kind.table, row_id)
     parent_column = f"{kind.parent.name}_id" if kind.parent else None
-    if row is None or (parent_column and row[parent_column] != call.variables[parent_column]):
+    if row is None or (parent_column and row.get(parent_column) != call.variables[parent_column]):
         raise missing(kind.label, row_id)
     call.allow(of={"project_id": row["project_id"]})
     return row
 
 
-def _balancer_id(row: Row) -> str:
+def _balancer_id(row: ResourceRow) -> str:
     return str(row.get("loadbalancer_id", row["id"]))

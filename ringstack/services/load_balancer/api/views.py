@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 import sqlalchemy as sa
 
 from core.api.query import Query
+from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.timestamps import format_seconds
@@ -20,9 +22,11 @@ from ringstack.services.load_balancer.api.kinds import (
     MONITOR,
     POOL,
     Kind,
-    Row,
+    by_name,
+    is_kind,
 )
 from ringstack.services.load_balancer.db.tree import Tree
+from ringstack.services.load_balancer.tables.tree import ResourceRow
 
 # The columns that link a pool to a listener: the pool's ID and the listener's ID.
 POOL_LISTENERS = (
@@ -31,15 +35,15 @@ POOL_LISTENERS = (
 )
 
 
-def own_attributes(kind: Kind, row: Row) -> Row:
+def own_attributes(kind: Kind[Any], row: ResourceRow) -> JsonObject:
     """Return the attributes of a resource that need no other row."""
-    view = {name: value for name, value in row.items() if name not in kind.hidden}
+    view = {name: value for name, value in by_name(row).items() if name not in kind.hidden}
     for event in ("created", "updated"):
         timestamp = format_seconds(view.pop(f"{event}_us"))
         view[f"{event}_at"] = timestamp and timestamp.removesuffix("Z")
-    if kind in {LISTENER, POOL}:
+    if is_kind(row, kind, LISTENER) or is_kind(row, kind, POOL):
         view["loadbalancers"] = [{"id": row["loadbalancer_id"]}]
-    if kind is MONITOR:
+    if is_kind(row, kind, MONITOR):
         view["pools"] = [{"id": row["pool_id"]}]
     if view.get("session_persistence"):
         udp_options = dict.fromkeys(("persistence_timeout", "persistence_granularity"))
@@ -47,7 +51,7 @@ def own_attributes(kind: Kind, row: Row) -> Row:
     return view | kind.constants | {"tenant_id": row["project_id"]}
 
 
-async def render(db: Connection, kind: Kind, page: list[Row]) -> list[Row]:
+async def render(db: Connection, kind: Kind[Any], page: Sequence[ResourceRow]) -> list[JsonObject]:
     """Return the views of rows, with the IDs of their related resources."""
     views = {row["id"]: own_attributes(kind, row) for row in page}
     relations = [
@@ -69,7 +73,7 @@ async def render(db: Connection, kind: Kind, page: list[Row]) -> list[Row]:
     return list(views.values())
 
 
-async def expand(db: Connection, kind: Kind, view: Row) -> Row:
+async def expand(db: Connection, kind: Kind[Any], view: JsonObject) -> JsonObject:
     """Return a view with its descendants in full, as the response to a load balancer's creation."""
     for child in CHILDREN.get(kind, ()):
         child_rows = await rows.filter_in(
@@ -83,13 +87,13 @@ async def expand(db: Connection, kind: Kind, view: Row) -> Row:
     return view
 
 
-def select_fields(query: Query, view: Row) -> Row:
+def select_fields(query: Query, view: JsonObject) -> JsonObject:
     """Return the attributes that the `fields` parameters name, or all if there are none."""
     names = {name for value in query.values("fields") for name in value.split(",")}
     return {name: value for name, value in view.items() if not names or name in names}
 
 
-def status_tree(tree: Tree) -> Row:
+def status_tree(tree: Tree) -> JsonObject:
     """Return the statuses of a load balancer's listeners and of the resources below them."""
     pools = {row["id"]: _status(row) | {"members": []} for row in tree.pools}
     for member in tree.members:
@@ -118,6 +122,6 @@ def status_tree(tree: Tree) -> Row:
     return {BALANCER.key: _status(tree.loadbalancer) | {"listeners": listeners}}
 
 
-def _status(row: Mapping[str, object], *extra: str) -> Row:
+def _status(row: Mapping[str, object], *extra: str) -> JsonObject:
     names = ("id", "name", "provisioning_status", "operating_status", *extra)
     return {name: row[name] for name in names if name in row}

@@ -11,13 +11,13 @@ from core.sql.database import Connection
 from networkd.contract import BALANCER_OWNER
 from networkd.port_api import Binding, Port
 from ringstack.services.load_balancer.api.faults import invalid, missing
-from ringstack.services.load_balancer.api.kinds import Row
 from ringstack.services.load_balancer.db.provisioning import vip_device_id
 from ringstack.services.load_balancer.service import Service
+from ringstack.services.load_balancer.tables import tree as tables
 
 
 async def allocate_vip(
-    db: Connection, service: Service, call: RequestContext, balancer: Row
+    db: Connection, service: Service, call: RequestContext, balancer: tables.LoadBalancerRow
 ) -> None:
     """Create or adopt the VIP port of a new load balancer, and complete the row's VIP columns.
 
@@ -56,10 +56,15 @@ async def allocate_vip(
 
 
 async def _create_port(
-    db: Connection, service: Service, call: RequestContext, balancer: Row, address: str
+    db: Connection,
+    service: Service,
+    call: RequestContext,
+    balancer: tables.LoadBalancerRow,
+    address: str,
 ) -> Port:
     networks, project_id = service.networks, balancer["project_id"]
-    network_id, subnet_id = balancer["vip_network_id"], balancer["vip_subnet_id"]
+    network_id: str | None = balancer["vip_network_id"]
+    subnet_id = balancer["vip_subnet_id"]
     if subnet_id:
         network_id = await networks.usable_network_of(db, call, subnet_id, project_id)
         if network_id is None or balancer["vip_network_id"] not in {None, network_id}:
