@@ -90,7 +90,7 @@ def _over_quota(error: OverQuota) -> Fault:
         f"Requested {error.resource} exceed the allowed quota: requested {error.requested}, "
         f"used {error.used}, limit {error.limit}."
     )
-    return Fault(413, message, headers=(("Retry-After", "0"),))
+    return Fault(413, message, headers=(("Retry-After", "0"),), code=error.code)
 
 
 QUOTA = Quota(quota.project_limits, _builtin_limits, _count_usage, quota.class_limits, _over_quota)

@@ -99,7 +99,8 @@ class ImageActions(Resource):
         try:
             return await images.start_volume_snapshots(db, self._service, call, row, image_name)
         except Refused as error:
-            raise Fault(403 if error.code == "OverQuota" else 409, error.message) from None
+            status = 403 if error.code == "OverQuota" else 409
+            raise Fault(status, error.message, code=error.code) from None
 
     async def backup(self, call: ApiRequest) -> ApiResponse:
         """Create a backup image, keeping only the newest `rotation` backups of its type."""

@@ -82,6 +82,6 @@ def with_faults(route: Route) -> Route:
         except Refused as error:
             if error.code not in STATUS_BY_CODE:
                 raise
-            raise Fault(STATUS_BY_CODE[error.code], error.message) from None
+            raise Fault(STATUS_BY_CODE[error.code], error.message, code=error.code) from None
 
     return route._replace(handler=handle)

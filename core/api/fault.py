@@ -16,12 +16,17 @@ JSON = ("Content-Type", "application/json")
 
 
 class Fault(Refused):
-    """An API error with an HTTP status from 400 to 507."""
+    """An API error with an HTTP status from 400 to 507. In-process callers also see its `code`."""
 
     def __init__(
-        self, status: int, message: str, *, headers: tuple[tuple[str, str], ...] = ()
+        self,
+        status: int,
+        message: str,
+        *,
+        headers: tuple[tuple[str, str], ...] = (),
+        code: str = "",
     ) -> None:
-        super().__init__(f"Http{status}", message)
+        super().__init__(code or f"Http{status}", message)
         self.status = status
         self.headers = headers
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from core.api.app import App
+from core.api.app import ERROR_CODE, App
 from core.api.context import RequestContext
 from core.api.fault import JSON
 from core.api.microversion import HEADER
@@ -19,6 +19,15 @@ from core.errors import Conflict, Forbidden, NotFound, Refused, RingstackError, 
 from core.http.message import Request
 from core.observability.request_scope import PARENT, SOURCE, current_request_id, current_source
 from core.rpc.service_server import CALLER, read_response_body
+
+# The codes that `error_of` retains, because callers react to them. Others derive from the status.
+RETAINED_CODES = frozenset({"OverQuota", "ChangePending"})
+
+
+class ErrorBody(dict[str, Any]):
+    """The JSON body of an error response, with the code that the wire format omits."""
+
+    code = ""
 
 
 class InProcessClient:
@@ -70,7 +79,11 @@ class InProcessClient:
             return 501, {"error": {"message": f"The service at {path} is disabled."}}
         response = await app.handle(request)
         response_bytes = await read_response_body(response)
-        return response.status, msgspec.json.decode(response_bytes) if response_bytes else None
+        reply = msgspec.json.decode(response_bytes) if response_bytes else None
+        if ERROR_CODE in request.context and isinstance(reply, dict):
+            reply = ErrorBody(reply)
+            reply.code = request.context[ERROR_CODE]
+        return response.status, reply
 
 
 def error_message_of(body: Any) -> str:
@@ -86,13 +99,14 @@ def error_message_of(body: Any) -> str:
 def error_of(status: int, body: Any) -> RingstackError:
     """Return the exception for an error response, with the other service's message."""
     message = f"{error_message_of(body)} (HTTP {status})"
+    code = body.code if isinstance(body, ErrorBody) and body.code in RETAINED_CODES else ""
     if status == 403:
-        return Forbidden("Refused", message)
+        return Forbidden(code or "Refused", message)
     if status == 404:
         return NotFound("NotFound", message)
     if status == 409:
-        return Conflict("Conflict", message)
+        return Conflict(code or "Conflict", message)
     # 501 (not implemented) is permanent, so it is not retried.
     if status >= 500 and status != 501:
         return Unavailable("Neighbour", message)
-    return Refused("Refused", message)
+    return Refused(code or "Refused", message)

@@ -13,7 +13,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.context import RequestContext
 from core.api.in_process_client import error_of
 from core.api.query_protocol import FORM, QueryFault
-from core.errors import Forbidden, OverQuota, Refused
+from core.errors import Forbidden, Refused
 from core.fair_scheduler import pause_if_due
 from core.json_types import JsonObject
 from core.sql.deadline import TOO_LONG
@@ -152,8 +152,7 @@ async def _request_of(
 
 
 def _fault_of(error: Refused) -> QueryFault:
-    is_generic = error.code in GENERIC_CODES
-    if isinstance(error, OverQuota) or (is_generic and "quota" in error.message.lower()):
+    if error.code == "OverQuota":
         return QueryFault("ResourceLimitExceeded", error.message)
     if isinstance(error, Forbidden):
         return QueryFault("UnauthorizedOperation", error.message, 403)

@@ -40,7 +40,7 @@ async def create(
     try:
         port: JsonObject = await cloud.create(INTERFACE.collection, "port", fields)
     except Conflict as error:
-        if "quota" in error.message.lower():
+        if error.code == "OverQuota":
             raise Refused("NetworkInterfaceLimitExceeded", error.message) from None
         code = "InvalidIPAddress.InUse" if address else "InsufficientFreeAddressesInSubnet"
         raise Conflict(code, error.message) from None

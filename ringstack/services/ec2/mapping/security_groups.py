@@ -135,7 +135,7 @@ async def add_rule(
     try:
         rule: JsonObject = await cloud.create(RULE.collection, RULE.key, native | fields)
     except Conflict as error:
-        if "quota" in error.message.lower():
+        if error.code == "OverQuota":
             raise Refused("RulesPerSecurityGroupLimitExceeded", error.message) from None
         text = (
             f'the specified rule "peer: {allowed.peer}, {allowed.protocol.upper()}, from port: '

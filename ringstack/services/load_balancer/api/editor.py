@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, cast
 
 from core.api.context import RequestContext
-from core.api.fault import bad_request, conflict
+from core.api.fault import Fault, bad_request, conflict
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
@@ -98,11 +98,12 @@ class Editor:
         self._endpoints = {(row["pool_id"], _endpoint(row)) for row in self.select(MEMBER)}
         self._rule_counts = Counter(row["l7policy_id"] for row in self.select(L7RULE))
         if (status := self._balancer["provisioning_status"]) in PENDING:
-            raise conflict(
+            text = (
                 f"Invalid state {status} of loadbalancer resource {balancer_id}"
                 if target is BALANCER
                 else f"Load Balancer {balancer_id} is immutable and cannot be updated."
             )
+            raise Fault(409, text, code="ChangePending")
 
     async def check_quotas(self, project_id: str, kind: Kind[Any], values: JsonObject) -> None:
         """Reject a body whose nested resources exceed a quota, before the first one is created."""

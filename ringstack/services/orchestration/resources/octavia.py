@@ -6,7 +6,6 @@ so the engine rolls the step back and repeats it in a later pass.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
@@ -29,7 +28,6 @@ from ringstack.services.orchestration.resources.rest_resource import (
 from ringstack.services.orchestration.template.resolver import UNKNOWN
 
 BASE = "/load-balancer/v2/lbaas"
-BUSY_MESSAGE = re.compile(r"immutable|Invalid state PENDING_")
 # Property -> (API field, collection) for the properties that take a name or an ID.
 REFERENCES = {
     "default_pool": ("default_pool_id", f"{BASE}/pools"),
@@ -69,7 +67,7 @@ async def call(
     try:
         return await context.request(method, target, body, as_admin=as_admin)
     except Conflict as error:
-        if not BUSY_MESSAGE.search(error.message):
+        if error.code != "ChangePending":
             raise
         raise Unavailable("Busy", error.message) from None
 

@@ -26,8 +26,8 @@ EXPLANATIONS = {
 class MetricFault(Fault):
     """Fault whose description is a string or a structured value."""
 
-    def __init__(self, status: int, description: Any) -> None:
-        super().__init__(status, str(description))
+    def __init__(self, status: int, description: Any, code: str = "") -> None:
+        super().__init__(status, str(description), code=code)
         self.description = description
 
 

@@ -72,7 +72,7 @@ class LegacyAggregation(Component):
                 self._service, call, call.variables["type"], tree, groups
             )
         except MetricFault as fault:
-            if "Invalid pagination" in fault.message:
+            if fault.code == "InvalidPagination":
                 raise MetricFault(400, "Invalid groupby attribute") from None
             raise
         async with self._database.read() as db:

@@ -38,7 +38,7 @@ class Page(NamedTuple):
 
 def invalid(reason: str) -> MetricFault:
     """Return the 400 Fault for invalid pagination."""
-    return MetricFault(400, f"Invalid pagination: `{reason}'")
+    return MetricFault(400, f"Invalid pagination: `{reason}'", "InvalidPagination")
 
 
 def parse_page(call: ApiRequest, *default: str) -> Page:
