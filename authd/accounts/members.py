@@ -224,6 +224,14 @@ async def remove_from_group(
     await invalidate_permissions(db, user["project_id"], service.now_us())
 
 
+async def add_to_profile(db: Connection, profile: MemberRow, role: MemberRow) -> None:
+    """Add a role to an instance profile. Raise Refused (LimitExceeded) if it already has one."""
+    if await role_of_profile(db, profile["id"]):
+        text = "Cannot exceed quota for InstanceSessionsPerInstanceProfile: 1"
+        raise Refused("LimitExceeded", text)
+    await rows.insert(db, membership, {"group_id": profile["id"], "user_id": role["id"]})
+
+
 async def role_of_profile(db: Connection, profile_id: str) -> MemberRow | None:
     """Return the role in an instance profile, or None if the profile is empty or deleted."""
     ids = sa.select(membership.c.user_id).where(membership.c.group_id == profile_id)

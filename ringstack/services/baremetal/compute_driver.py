@@ -9,7 +9,7 @@ from functools import partial
 
 import sqlalchemy as sa
 
-from computed import states as server_states
+from computed import bare_metal_api
 from computed.bare_metal import Candidate, NodeStatus
 from computed.contract import RUNNING, STOPPED
 from computed.db import servers
@@ -38,24 +38,21 @@ def register(service: Service, compute: ComputeService) -> None:
     service.hooks.node_changed.append(partial(providers.publish, compute))
     service.hooks.node_changed.append(partial(_update_server, compute))
     service.hooks.node_deleted.append(partial(diskless.check_node_detached, service))
-    service.hooks.node_deleted.append(partial(providers.withdraw, compute))
+    service.hooks.node_deleted.append(
+        lambda db, node: bare_metal_api.withdraw(compute, db, node["id"])
+    )
 
 
 async def _update_server(compute: ComputeService, db: Connection, node: NodeRow) -> None:
-    """Record a node's power state on its server. An idle server becomes ACTIVE or SHUTOFF."""
+    """Record a node's power state on its server."""
     for server in await servers.list_on_host(db, node["id"]):
         server_id = server["id"]
         wake = partial(compute.observed_state_changed.wake, server_id)
         after_commit(db, f"server {server_id}", wake)
         is_on = node["instance_id"] == server_id and node["power_state"] == states.POWER_ON
         power = RUNNING if is_on else STOPPED
-        if node["power_state"] is None or server["observed_power"] == power:
-            continue
-        await servers.update(db, compute, server_id, observed_power=power)
-        is_stable = server["vm_state"] in {server_states.ACTIVE, server_states.STOPPED}
-        if is_stable and not server["task_state"]:
-            vm_state = server_states.ACTIVE if is_on else server_states.STOPPED
-            await servers.update(db, compute, server_id, vm_state=vm_state, power=power)
+        if node["power_state"] is not None and server["observed_power"] != power:
+            await bare_metal_api.record_power(compute, db, server, power)
 
 
 async def _find_node(db: Connection, server: ServerRow) -> NodeRow | None:

@@ -9,7 +9,6 @@ import sqlalchemy as sa
 from authd.accounts import members
 from authd.accounts.members import PROFILE, ROLE, TABLE
 from authd.tables.account import membership
-from core.errors import Refused
 from core.sql import rows
 from ringstack.services.iam import entities
 from ringstack.services.iam.entities import get_entity, render_entity
@@ -51,10 +50,7 @@ async def list_for_role(request: IamRequest) -> Result:
 async def add_role(request: IamRequest) -> Result:
     """Handle AddRoleToInstanceProfile."""
     profile, role = await get_entity(request, PROFILE), await get_entity(request, ROLE)
-    if await members.role_of_profile(request.db, profile["id"]):
-        text = "Cannot exceed quota for InstanceSessionsPerInstanceProfile: 1"
-        raise Refused("LimitExceeded", text)
-    await rows.insert(request.db, membership, {"group_id": profile["id"], "user_id": role["id"]})
+    await members.add_to_profile(request.db, profile, role)
     return None
 
 
