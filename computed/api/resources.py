@@ -82,6 +82,7 @@ def with_faults(route: Route) -> Route:
         except Refused as error:
             if error.code not in STATUS_BY_CODE:
                 raise
-            raise Fault(STATUS_BY_CODE[error.code], error.message, code=error.code) from None
+            cause = error.__cause__ if isinstance(error.__cause__, Refused) else error
+            raise Fault(STATUS_BY_CODE[error.code], error.message, code=cause.code) from None
 
     return route._replace(handler=handle)

@@ -380,7 +380,7 @@ async def _claim_devices(db: Connection, service: Service, row: ServerRow) -> st
                 await claim_node(db, service, row)
     except Conflict as error:
         is_invalid = error.code in {"IpAddressInUse", "PortNotUsableDNS"}
-        raise (invalid if is_invalid else conflict)(error.message) from None
+        raise (invalid if is_invalid else conflict)(error.message) from error
     except NotFound as error:
         raise invalid(error.message) from None
     except Refused as error:
