@@ -320,6 +320,11 @@ class PortAPI:
             if released:
                 await quarantine.lift(db, row)
 
+    async def forget_deleted_port(self, db: Connection, port_id: str) -> None:
+        """Remove the remaining references to a port, if the port no longer exists."""
+        if await rows.by_id(db, ports.TABLE, port_id) is None:
+            await ports.delete_port(db, port_id)
+
     async def remove_retained(self, db: Connection, host: str, resource_id: str) -> None:
         """Order a host to remove a retained port or router that the database lacks.
 

@@ -8,14 +8,10 @@ import uuid
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-from blockd.db.references import is_referenced_by_volume
-from blockd.service import GIB
-from blockd.tables.unmanaged import UnmanagedRow, unmanaged
+from blockd import repair
 from core.disk_writer import write_all
-from core.errors import Conflict
 from core.installation import Installation, database_url
 from core.real import RealEnv
-from core.sql import rows
 from core.sql.database import Database
 from imaged.content import CHUNK_BYTES, data_runs, raw_volume_id
 from store.cluster_store import ClusterStore
@@ -73,21 +69,9 @@ async def register_unmanaged(installation: Installation, volume_id: str) -> None
     """
     async with open_volumes(installation) as volumes:
         volume = await volumes.for_service(BLOCK_STORAGE).describe(volume_id)
-    row: UnmanagedRow = {
-        "engine_id": volume.id,
-        "volume_id": volume.id,
-        "size": -(-volume.size // GIB),
-        "bootable": False,
-        "encrypted": volume.encrypted,
-        # The API only displays this ID. The volume's state names the real key.
-        "encryption_key_id": str(uuid.uuid4()) if volume.encrypted else None,
-        "created_us": volume.created_us,
-    }
     database = Database(database_url(installation, installation.config()))
     try:
         async with database.write() as db:
-            if await is_referenced_by_volume(db, volume.id):
-                raise Conflict("NotOrphaned", f"volume {volume.id} already has a record")
-            await rows.insert(db, unmanaged, row)
+            await repair.register_unmanaged(db, volume, str(uuid.uuid4()))
     finally:
         await database.close()

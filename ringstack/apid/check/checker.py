@@ -23,11 +23,12 @@ from core.errors import RingstackError
 from core.http.server import Handler, Request, Response
 from core.rpc.service_server import caller_of
 from core.service.context import ServiceContext
+from core.service.finding import Finding
 from imaged.service import Service as ImageService
 from ringstack.apid.check.compare import Difference, compare, persistent_differences
 from ringstack.apid.check.gather import gather
 from ringstack.apid.check.messages import PATH, CheckResult, RepairRequest, RepairResult
-from ringstack.apid.check.repair import REPAIRERS, Finding, Services
+from ringstack.apid.check.repair import REPAIRERS, Services
 
 RESOURCE_TABLES = {
     "servers": "compute_server",
