@@ -20,6 +20,7 @@ import msgspec
 
 from blockd.access import caller_project_id, get_authorized_row, policy_target
 from blockd.db import attachments, job_queue, references, snapshots, volume_types, volumes
+from blockd.db.quotas import DEFAULTS, QUOTA
 from blockd.operations import create_volume, delete_volume, export_placement, reimage
 from blockd.operations.filesystems import Filesystem
 from blockd.operations.live_migration import AttachmentMigration
@@ -90,6 +91,8 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 class VolumeAPI:
     """Block storage API for services in the same process."""
+
+    quota, quota_names = QUOTA, tuple(DEFAULTS)
 
     def __init__(self, service: Service) -> None:
         self._service = service

@@ -24,7 +24,7 @@ from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.create import request as create_request
 from computed.create import transaction
 from computed.db import claims, flavors, hosts, migration_records, servers
-from computed.db.quotas import QUOTA
+from computed.db.quotas import DEFAULTS, QUOTA
 from computed.db.servers import DISKS, TABLE, ActionStart
 from computed.errors import forbidden, invalid, resource_not_found
 from computed.jobs import build, devices, hotplug, images, live_migration_steps, power
@@ -92,6 +92,8 @@ class Server(msgspec.Struct, frozen=True):
 
 class ServerAPI:
     """Compute API for services in the same process."""
+
+    quota, quota_names = QUOTA, tuple(DEFAULTS)
 
     def __init__(self, service: Service) -> None:
         self._service = service

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+# The property and the image name by which every project's stacks select a public image.
+SSM_PROPERTY, DEFAULT_IMAGE = "ssm_parameter", "guest"
 ATTRIBUTES = frozenset(
     {"id", "name", "status", "visibility", "owner", "protected", "os_hidden", "tags"}
     | {"disk_format", "container_format", "size", "virtual_size", "min_disk", "min_ram"}

@@ -24,6 +24,7 @@ from networkd.api.ports import HOST_ID, Ports, PortValues, port_view
 from networkd.api.resource import pop_owner_project, target_of, touch
 from networkd.contract import BARE_METAL, Subnet
 from networkd.db import networks, ports, security_groups
+from networkd.db.quotas import DEFAULTS, QUOTA
 from networkd.fault import in_use, resource_not_found
 from networkd.hostsync import sent_state
 from networkd.hostsync.desired_state import subnet_of
@@ -85,6 +86,8 @@ class Binding(msgspec.Struct, frozen=True):
 
 class PortAPI:
     """The Networking API for services in the same process."""
+
+    quota, quota_names = QUOTA, tuple(DEFAULTS)
 
     def __init__(self, service: Service) -> None:
         self._service = service

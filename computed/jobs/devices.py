@@ -15,8 +15,8 @@ from typing import cast
 
 import sqlalchemy as sa
 
-from blockd.db.attachments import Export
 from blockd.operations.filesystems import Filesystem
+from blockd.read_model import Export
 from blockd.volume_api import Volume, VolumeRequest
 from computed.bare_metal import is_bare_metal
 from computed.create import local_disks

@@ -8,11 +8,9 @@ status from the policy beforehand.
 from __future__ import annotations
 
 from core.auth.identity import Identity
+from core.image_attributes import DEFAULT_IMAGE, SSM_PROPERTY
 from core.json_types import JsonObject
 from imaged.tables.image import ImageRow
-
-# The property and the image name by which every project's stacks select a public image.
-SSM_PROPERTY, DEFAULT_IMAGE = "ssm_parameter", "guest"
 
 
 def is_visible(row: ImageRow, identity: Identity, *, member: bool, all_projects: bool) -> bool:

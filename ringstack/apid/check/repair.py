@@ -15,11 +15,11 @@ from typing import NamedTuple, TypeVar
 import sqlalchemy as sa
 
 from blockd import repair as block
+from blockd.read_model import attachment
 from blockd.service import Service as BlockService
-from blockd.tables.attachment import attachment
 from computed import repair as compute
+from computed.read_model import disk, server
 from computed.service import Service as ComputeService
-from computed.tables.server import disk, server
 from core.errors import Conflict
 from core.service.finding import Finding
 from core.sql import rows

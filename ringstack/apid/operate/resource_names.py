@@ -31,40 +31,38 @@ class Source(NamedTuple):
 
 
 SOURCES = {
-    "server": Source("/compute", "computed.tables.server.server"),
-    "flavor": Source("/compute", "computed.tables.flavor.flavor", ""),
-    "volume": Source("/volume", "blockd.tables.volume.volume"),
-    "snapshot": Source("/volume", "blockd.tables.snapshot.snapshot"),
-    "volume backup": Source("/volume", "blockd.tables.backup.backup"),
-    "volume type": Source("/volume", "blockd.tables.volume_type.volume_type", ""),
-    "image": Source("/image", "imaged.tables.image.image", "owner"),
-    "network": Source("/network", "networkd.tables.network.network"),
-    "subnet": Source("/network", "networkd.tables.network.subnet"),
-    "port": Source("/network", "networkd.tables.port.port"),
-    "router": Source("/network", "networkd.tables.router.router"),
-    "floating IP": Source(
-        "/network", "networkd.tables.router.floatingip", name="floating_ip_address"
-    ),
-    "security group": Source("/network", "networkd.tables.security_group.security_group"),
+    "server": Source("/compute", "computed.read_model.server"),
+    "flavor": Source("/compute", "computed.read_model.flavor", ""),
+    "volume": Source("/volume", "blockd.read_model.volume"),
+    "snapshot": Source("/volume", "blockd.read_model.snapshot"),
+    "volume backup": Source("/volume", "blockd.read_model.backup"),
+    "volume type": Source("/volume", "blockd.read_model.volume_type", ""),
+    "image": Source("/image", "imaged.read_model.image", "owner"),
+    "network": Source("/network", "networkd.read_model.network"),
+    "subnet": Source("/network", "networkd.read_model.subnet"),
+    "port": Source("/network", "networkd.read_model.port"),
+    "router": Source("/network", "networkd.read_model.router"),
+    "floating IP": Source("/network", "networkd.read_model.floatingip", name="floating_ip_address"),
+    "security group": Source("/network", "networkd.read_model.security_group"),
     "load balancer": Source(
-        "/load-balancer", "ringstack.services.load_balancer.tables.tree.loadbalancer"
+        "/load-balancer", "ringstack.services.load_balancer.read_model.loadbalancer"
     ),
-    "database instance": Source("/database", "ringstack.services.database.tables.instance"),
-    "database backup": Source("/database", "ringstack.services.database.tables.backup"),
+    "database instance": Source("/database", "ringstack.services.database.read_model.instance"),
+    "database backup": Source("/database", "ringstack.services.database.read_model.backup"),
     "database configuration": Source(
-        "/database", "ringstack.services.database.tables.configuration"
+        "/database", "ringstack.services.database.read_model.configuration"
     ),
-    "stack": Source("/orchestration", "ringstack.services.orchestration.tables.stack.stack"),
-    "alarm": Source("/alarming", "ringstack.services.telemetry.tables.alarm.alarm"),
-    "project": Source("/identity", "authd.tables.project.project", "id"),
-    "user": Source("/identity", "authd.tables.user.user", ""),
-    "group": Source("/identity", "authd.tables.group.group", ""),
-    "role": Source("/identity", "authd.tables.role.role", ""),
+    "stack": Source("/orchestration", "ringstack.services.orchestration.read_model.stack"),
+    "alarm": Source("/alarming", "ringstack.services.telemetry.read_model.alarm"),
+    "project": Source("/identity", "authd.read_model.project", "id"),
+    "user": Source("/identity", "authd.read_model.user", ""),
+    "group": Source("/identity", "authd.read_model.group", ""),
+    "role": Source("/identity", "authd.read_model.role", ""),
 }
 # Usage records outlive their resources. These are their kinds, by the kind of a reference.
 USAGE_KINDS = {kind: kind for kind in ("server", "volume", "snapshot", "image")}
 USAGE_KINDS["floating IP"] = "floating_ip"
-USAGE = Source("/metric", "ringstack.services.telemetry.tables.usage.usage")
+USAGE = Source("/metric", "ringstack.services.telemetry.read_model.usage")
 
 
 async def find_names(

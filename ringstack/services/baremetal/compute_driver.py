@@ -12,11 +12,10 @@ import sqlalchemy as sa
 from computed import bare_metal_api
 from computed.bare_metal import Candidate, NodeStatus
 from computed.contract import RUNNING, STOPPED
-from computed.db import servers
 from computed.errors import conflict
 from computed.guest import image_properties
+from computed.read_model import DiskRow, ServerRow, get_nics, host_of, servers_on_host, volume_id_of
 from computed.service import Service as ComputeService
-from computed.tables.server import DiskRow, ServerRow
 from core.api.context import RequestContext
 from core.auth.service_token import SERVICE
 from core.errors import Refused
@@ -45,7 +44,7 @@ def register(service: Service, compute: ComputeService) -> None:
 
 async def _update_server(compute: ComputeService, db: Connection, node: NodeRow) -> None:
     """Record a node's power state on its server."""
-    for server in await servers.list_on_host(db, node["id"]):
+    for server in await servers_on_host(db, node["id"]):
         server_id = server["id"]
         wake = partial(compute.observed_state_changed.wake, server_id)
         after_commit(db, f"server {server_id}", wake)
@@ -101,7 +100,7 @@ class ComputeDriver:
         ]
 
     async def claim(self, db: Connection, server: ServerRow, port_ids: Sequence[str]) -> list[str]:
-        service, node = self._service, await get_node(db, servers.host_of(server))
+        service, node = self._service, await get_node(db, host_of(server))
         node = await operations.update_node(service, db, node, {"instance_id": server["id"]})
         for port_id in port_ids:
             await network.attach_vif(db, service, self._context, node, port_id)
@@ -128,7 +127,7 @@ class ComputeDriver:
     async def deploy(
         self, db: Connection, server: ServerRow, root: DiskRow | None, config_drive: bytes
     ) -> None:
-        service, node = self._service, await get_node(db, servers.host_of(server))
+        service, node = self._service, await get_node(db, host_of(server))
         info: JsonObject = {"display_name": server["name"], "project_id": server["project_id"]}
         await rows.delete(db, TARGETS, TARGETS.c.node_id == node["id"])
         if root is None:
@@ -138,7 +137,7 @@ class ComputeDriver:
                 id=service.new_id(),
                 node_id=node["id"],
                 volume_type=diskless.VOLUME_TYPE,
-                volume_id=servers.volume_id_of(root),
+                volume_id=volume_id_of(root),
                 volume_project_id=server["project_id"],
                 attachment_id=root["attachment_id"],
                 boot_index=0,
@@ -156,8 +155,8 @@ class ComputeDriver:
     async def undeploy(self, db: Connection, server: ServerRow) -> None:
         service, node = self._service, await _find_node(db, server)
         if node is None:  # An operator released the node, which may still have the server's ports.
-            port_ids = {nic["port_id"] for nic in await servers.get_nics(db, server["id"])}
-            if node := await rows.by_id(db, tables.node, servers.host_of(server)):
+            port_ids = {nic["port_id"] for nic in await get_nics(db, server["id"])}
+            if node := await rows.by_id(db, tables.node, host_of(server)):
                 for vif_id in await network.vif_ids(db, node):
                     if vif_id in port_ids:
                         await network.detach_vif(db, service, node, vif_id)
@@ -173,7 +172,7 @@ class ComputeDriver:
         await operations.update_node(service, db, node, {"instance_id": None, "instance_info": {}})
 
     async def set_power(self, db: Connection, server: ServerRow, target: str) -> None:
-        node = await get_node(db, servers.host_of(server))
+        node = await get_node(db, host_of(server))
         starts = states.POWER_RESULTS[target] == states.POWER_ON
         if starts and node["provision_state"] != states.ACTIVE:
             raise Refused("NotDeployed", "The node is not deployed. Rebuild or delete the server.")

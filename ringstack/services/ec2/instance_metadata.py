@@ -14,12 +14,12 @@ import msgspec
 from authd.accounts import members
 from authd.accounts.sessions import SECOND_US, IssuedSession
 from authd.identity_api import IdentityAPI
+from authd.read_model import MemberRow
 from authd.service import RoleGrant
-from authd.tables.account import MemberRow
 from computed.guest import metadata
 from computed.guest.metadata import MetadataInputs
+from computed.read_model import ServerRow, server
 from computed.service import Service as ComputeService
-from computed.tables.server import ServerRow, server
 from core.api.call import ApiRequest, ApiResponse
 from core.auth.identity_wire import KeyReply
 from core.aws.identity_policy import trusts_service
@@ -29,7 +29,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Changes, Connection
 from core.timestamps import format_seconds
-from networkd.tables.network import network
+from networkd.read_model import network
 from ringstack.services.ec2.mapping.ids import AMI, INSTANCE
 from ringstack.services.ec2.mapping.instance_settings import options_of
 from ringstack.services.ec2.service import Service

@@ -9,7 +9,7 @@ import sqlalchemy as sa
 from authd.accounts import members
 from authd.accounts.members import GROUP, PROFILE, ROLE, USER, noun_of
 from authd.identity import users
-from authd.tables.account import MemberRow, membership
+from authd.read_model import MemberRow, membership
 from core.errors import Refused
 from core.fair_scheduler import pause_if_due
 from core.json_types import JsonObject

@@ -8,7 +8,7 @@ import sqlalchemy as sa
 
 from authd.accounts import members
 from authd.accounts.members import PROFILE, ROLE, TABLE
-from authd.tables.account import membership
+from authd.read_model import membership
 from core.sql import rows
 from ringstack.services.iam import entities
 from ringstack.services.iam.entities import get_entity, render_entity

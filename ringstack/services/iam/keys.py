@@ -12,7 +12,7 @@ from authd.accounts.members import USER, invalidate_permissions
 from authd.credential import credentials
 from authd.credential.access_keys import STATUS
 from authd.credential.credentials import DecryptedCredential
-from authd.tables.account import MemberRow
+from authd.read_model import MemberRow
 from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from authd.tables.account import MemberRow, PolicyRow
+from authd.read_model import MemberRow, PolicyRow
 
 NAME = re.compile(r"[\w+=,.@-]{1,128}", re.ASCII)
 SHORT_NAME = re.compile(r"[\w+=,.@-]{1,64}", re.ASCII)

@@ -12,7 +12,7 @@ import sqlalchemy as sa
 
 from authd.accounts import policies
 from authd.accounts.members import GROUP, ROLE, USER
-from authd.tables.account import PolicyRow, PolicyVersionRow
+from authd.read_model import PolicyRow, PolicyVersionRow
 from core.errors import Refused
 from core.json_types import JsonObject
 from core.sql import rows

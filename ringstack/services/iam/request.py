@@ -11,8 +11,8 @@ from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
 from authd.accounts import policies, principals
+from authd.read_model import MemberRow
 from authd.service import Service
-from authd.tables.account import MemberRow
 from core.api.query_protocol import QueryFault
 from core.auth.identity_wire import KeyReply
 from core.aws import policy

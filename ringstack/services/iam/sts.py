@@ -12,7 +12,7 @@ import msgspec
 
 from authd.accounts import members, numbers, sessions
 from authd.accounts.sessions import IssuedSession
-from authd.tables.account import MemberRow
+from authd.read_model import MemberRow
 from core.api.query_protocol import QueryFault
 from core.aws.caller import IamAttributes, caller_of
 from core.aws.condition_values import principal_context

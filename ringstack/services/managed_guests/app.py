@@ -12,12 +12,10 @@ import sqlalchemy as sa
 
 from authd import reserved
 from authd.identity_api import IdentityAPI, on_project_deleted
-from blockd.db import quotas as volume_quotas
-from blockd.tables.backup import backup
-from blockd.tables.volume import volume
-from computed.db import quotas as compute_quotas
+from blockd.read_model import backup, volume
+from blockd.volume_api import VolumeAPI
+from computed.read_model import server
 from computed.server_api import ServerAPI
-from computed.tables.server import server
 from core.api.fault import Fault
 from core.errors import RingstackError
 from core.service.context import ServiceContext
@@ -26,7 +24,6 @@ from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
 from core.sql.quota import UNLIMITED
-from networkd.db import quotas as network_quotas
 from networkd.fault import in_use
 from networkd.port_api import PortAPI
 from ringstack.services.managed_guests.agent_routes import AgentRoutes
@@ -74,11 +71,11 @@ async def _owner_ids(db: Connection) -> list[str]:
 async def lift_quotas(db: Connection) -> None:
     """Remove the service project's default limits. Limits that an operator has set remain."""
     project_id = await reserved.service_project_id(db)
-    for module in (compute_quotas, volume_quotas, network_quotas):
-        defaults = await module.QUOTA.get_defaults(db)
-        limits = await module.QUOTA.get_limits(db, project_id)
-        names = [name for name in module.DEFAULTS if limits[name] == defaults[name] != UNLIMITED]
-        await module.QUOTA.set_limits(db, project_id, dict.fromkeys(names, UNLIMITED))
+    for api in (ServerAPI, VolumeAPI, PortAPI):
+        defaults = await api.quota.get_defaults(db)
+        limits = await api.quota.get_limits(db, project_id)
+        names = [name for name in api.quota_names if limits[name] == defaults[name] != UNLIMITED]
+        await api.quota.set_limits(db, project_id, dict.fromkeys(names, UNLIMITED))
 
 
 async def reject_port_delete(db: Connection, port_ids: Sequence[str]) -> None:

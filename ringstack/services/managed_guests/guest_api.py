@@ -22,7 +22,7 @@ from core.errors import NotFound, Refused
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, after_commit
-from imaged.db import images
+from imaged.read_model import image as image_table
 from ringstack.services.managed_guests import certificates
 from ringstack.services.managed_guests.agent_routes import token_digest
 from ringstack.services.managed_guests.contract import (
@@ -82,7 +82,7 @@ class GuestAPI:
 
     async def images(self, db: Connection, engine: str) -> list[GuestImage]:
         """Return the service project's images for an engine, newest first."""
-        table, owner = images.TABLE, await service_project_id(db)
+        table, owner = image_table, await service_project_id(db)
         query = sa.select(table).where(table.c.owner == owner, table.c.status == "active")
         return [
             GuestImage(row["id"], engine, version, row["min_disk"], row["min_ram"])

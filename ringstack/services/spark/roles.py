@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 
 from authd.accounts import members
+from authd.read_model import MemberRow
 from authd.service import RoleGrant
-from authd.tables.account import MemberRow
 from core.auth.issuer import Issuer
 from core.aws.identity_policy import trusts_service
 from core.aws.policy import parse_trust

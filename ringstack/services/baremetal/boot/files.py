@@ -14,8 +14,8 @@ from core.api.fault import Fault
 from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
-from imaged.db import images
-from imaged.tables.image import ImageRow
+from imaged.read_model import ImageRow
+from imaged.read_model import image as image_table
 from ringstack.services.baremetal import ramdisk_protocol as protocol
 from ringstack.services.baremetal.service import Service
 from ringstack.services.baremetal.tables import NodeRow
@@ -37,7 +37,7 @@ async def boot_image(db: Connection, node: NodeRow, file: str) -> ImageRow:
     Only the service project's images qualify, because any project can use the same names.
     """
     key, default_name, disk_format = BOOT_IMAGES[file]
-    table, name = images.TABLE, str(node["driver_info"].get(key) or default_name)
+    table, name = image_table, str(node["driver_info"].get(key) or default_name)
     query = sa.select(table).where(
         table.c.owner == await service_project_id(db),
         table.c.status == "active",

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import ipaddress
 
-from computed.db import hosts
+from computed.read_model import list_zones
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
 from core.api.validation import InvalidField
 from core.api.visibility import is_visible
 from core.sql.database import Connection
 from core.timestamps import parse_time
-from networkd.db import networks
+from networkd.read_model import get_network
 from ringstack.services.database import tables
 from ringstack.services.database.api import bodies
 from ringstack.services.database.api.accounts import database_rows, user_rows
@@ -50,7 +50,7 @@ async def resolve(db: Connection, service: Service, call: ApiRequest) -> NewInst
     users = user_rows(service, project_id, image.engine, body.get("users", []), names)
     access = body.get("access", {})
     zone = body.get("availability_zone") or ""
-    if zone and (":" in zone or zone not in await hosts.zones(db)):  # `zone:host` selects a host.
+    if zone and (":" in zone or zone not in await list_zones(db)):  # `zone:host` selects a host.
         raise bad_request("The requested availability zone is not available")
     return NewInstance(
         project_id=project_id,
@@ -132,7 +132,7 @@ async def _network(
             raise bad_request(f"Subnet {subnet_id} cannot be found.")
     network_id = network_id or (source and source["network_id"])
     candidates = await api.networks(db, call, [network_id] if network_id else ())
-    owners = {n.id: (await networks.get(db, n.id))["project_id"] for n in candidates}
+    owners = {n.id: (await get_network(db, n.id))["project_id"] for n in candidates}
     candidates = [n for n in candidates if owners[n.id] == project_id] or candidates
     candidates = [n for n in candidates if n.name in DEFAULT_NETWORKS] or candidates
     if len(candidates) != 1:

@@ -9,8 +9,8 @@ import uuid
 
 import sqlalchemy as sa
 
-from computed.db import flavors
-from computed.tables.flavor import FlavorRow
+from computed.read_model import FlavorRow, flavors_visible_to, may_use_flavor
+from computed.read_model import flavor as flavor_table
 from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
@@ -78,8 +78,8 @@ async def find_flavor(
     db: Connection, flavor_id: str, project_id: str, image: GuestImage | None
 ) -> FlavorRow:
     """Return a flavor that a project may use and that fits `image`, or raise Fault 400."""
-    row = await rows.by_id(db, flavors.TABLE, flavor_id)
-    if row is None or row["disabled"] or not await flavors.may_use(db, row, project_id):
+    row = await rows.by_id(db, flavor_table, flavor_id)
+    if row is None or row["disabled"] or not await may_use_flavor(db, row, project_id):
         raise bad_request(f"Flavor {flavor_id} cannot be found.")
     if image is not None and not _is_large_enough(row, image):
         raise bad_request(
@@ -172,8 +172,8 @@ class Offerings(Component[Service]):
     async def _flavors(self, call: ApiRequest) -> JsonObject:
         call.allow()
         image = await self._image(call) if "version" in call.variables else None
-        table, flavor_id = flavors.TABLE, call.variables.get("id")
-        query = sa.select(table).where(flavors.visible_to(call.identity.project_id))
+        table, flavor_id = flavor_table, call.variables.get("id")
+        query = sa.select(table).where(flavors_visible_to(call.identity.project_id))
         query = query.where(table.c.id == flavor_id if flavor_id else ~table.c.disabled)
         async with self._database.read() as db:
             usable = await rows.fetch_all(db, query.order_by(table.c.ram_mb, table.c.id))

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from blockd.tables.backup import backup as block_backup
-from blockd.tables.snapshot import snapshot
-from blockd.tables.volume import volume
+from blockd.read_model import backup as block_backup
+from blockd.read_model import snapshot, volume
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial

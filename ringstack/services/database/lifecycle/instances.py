@@ -8,12 +8,12 @@ from typing import Any, cast
 
 import msgspec
 
-from blockd.tables.volume import volume
+from blockd.read_model import volume
 from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
 from core.timestamps import format_seconds
-from networkd.tables.router import floatingip
+from networkd.read_model import floatingip
 from ringstack.services.database import tables
 from ringstack.services.database.lifecycle import backups, operations, records, resources
 from ringstack.services.database.lifecycle.desired import (

@@ -17,7 +17,7 @@ from core.sql import rows
 from core.sql.database import Connection, after_commit
 from core.sql.table import Partial
 from core.timestamps import SECOND_US, format_naive, format_seconds
-from networkd.db import quotas as network_quotas
+from networkd.port_api import PortAPI
 from ringstack.services.database import tables
 from ringstack.services.database.lifecycle import records, resources
 from ringstack.services.database.lifecycle.health import is_reporting, service_fault
@@ -42,7 +42,7 @@ BACKUP_DEADLINE_US = DAY_US
 HAND_OVER_DEADLINE_US = 300 * SECOND_US  # Short, because no instance accepts writes meanwhile.
 MAX_REPLICAS = 5
 MAX_TOMBSTONES = 200
-NETWORK_QUOTA = replace(network_quotas.QUOTA, translate=None)  # It raises OverQuota.
+NETWORK_QUOTA = replace(PortAPI.quota, translate=None)  # It raises OverQuota.
 
 
 @dataclass(frozen=True, kw_only=True)

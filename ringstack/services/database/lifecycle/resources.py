@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from blockd.db import volume_types
-from blockd.tables.volume_type import VolumeTypeRow
+from blockd.read_model import (
+    VolumeTypeRow,
+    default_volume_type,
+    find_volume_type,
+    may_use_volume_type,
+)
 from core.api.fault import bad_request
 from core.errors import NotFound
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
-from networkd.tables.port import port
-from networkd.tables.router import router
+from networkd.read_model import port, router
 from ringstack.services.database.service import Service
 from ringstack.services.database.tables import BackupRow, InstanceRow
 
@@ -23,8 +26,8 @@ SERVER_GROUPS = "/compute/v2.1/os-server-groups"
 
 async def find_volume_type(db: Connection, project_id: str, name: str) -> VolumeTypeRow:
     """Return a volume type that a project may use, its default for "", or raise Fault 400."""
-    base = await (volume_types.find(db, name) if name else volume_types.default_for(db, project_id))
-    if base is None or not await volume_types.has_access(db, base, project_id):
+    base = await (find_volume_type(db, name) if name else default_volume_type(db, project_id))
+    if base is None or not await may_use_volume_type(db, base, project_id):
         raise bad_request(f"Volume type {name} could not be found.")
     return base
 
@@ -34,7 +37,7 @@ async def _type_with_history(db: Connection, service: Service, project_id: str, 
     base = await find_volume_type(db, project_id, name)
     history_s = service.settings.history_s
     private_name = f"database-{history_s}s-{base['id']}"
-    if await volume_types.find(db, private_name) is None:
+    if await find_volume_type(db, private_name) is None:
         body = {
             "name": private_name,
             "description": f"The type {base['name']} with history, for database instances.",

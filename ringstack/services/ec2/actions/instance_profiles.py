@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from authd.accounts import members
-from authd.tables.account import MemberRow
+from authd.read_model import MemberRow
 from core.api.app import SIGNER
 from core.api.call import ApiRequest
 from core.api.signed_query import CONTEXT

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from authd.tables.account import MemberRow
+from authd.read_model import MemberRow
 from core.service.base import BaseService
 
 COMPUTE = "/compute/v2.1"

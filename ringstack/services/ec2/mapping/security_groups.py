@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from core.errors import Conflict, NotFound, Refused
 from core.json_types import JsonObject
-from networkd.db import quotas
+from networkd.port_api import PortAPI
 from networkd.protocols import number_of
 from ringstack.services.ec2.mapping import ids, records, resources, vpcs
 from ringstack.services.ec2.mapping.cloud import Cloud
@@ -121,7 +121,7 @@ async def check_rule_quota(cloud: Cloud, count: int) -> None:
     if count > 1:  # Adding a single rule checks the quota itself.
         async with cloud.service.database.read() as db:
             try:
-                await quotas.check(db, cloud.project_id, RULE.key, count)
+                await PortAPI.quota.check(db, cloud.project_id, {RULE.key: count})
             except Refused as error:
                 raise Refused("RulesPerSecurityGroupLimitExceeded", error.message) from None
 

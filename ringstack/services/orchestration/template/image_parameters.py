@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from imaged.db.visibility import DEFAULT_IMAGE, SSM_PROPERTY
+from core.image_attributes import DEFAULT_IMAGE, SSM_PROPERTY
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.template.resolver import UNKNOWN
 

@@ -6,8 +6,8 @@ import msgspec
 import sqlalchemy as sa
 
 from authd.accounts import members
-from authd.tables.account import MemberRow
-from computed.db import flavors
+from authd.read_model import MemberRow
+from computed.read_model import flavor as flavor_table
 from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
 from core.auth.issuer import Issuer
@@ -171,13 +171,13 @@ async def _plan(
 
 async def _server(service: Service, db: Connection, image: GuestImage, size: ServerSize) -> Server:
     """Return a server with the smallest public flavor that fits the size and the image."""
-    columns, ram_mb = flavors.TABLE.c, max(size.ram_mb, image.min_ram_mb)
+    columns, ram_mb = flavor_table.c, max(size.ram_mb, image.min_ram_mb)
     is_large_enough = (
         columns.vcpus >= size.vcpus,
         columns.ram_mb >= ram_mb,
         columns.disk_gb >= image.min_disk_gb,
     )
-    query = sa.select(flavors.TABLE).where(columns.public, ~columns.disabled, *is_large_enough)
+    query = sa.select(flavor_table).where(columns.public, ~columns.disabled, *is_large_enough)
     order = columns.vcpus, columns.ram_mb, columns.disk_gb, columns.id
     flavor = await rows.fetch_one(db, query.order_by(*order).limit(1))
     if flavor is None:

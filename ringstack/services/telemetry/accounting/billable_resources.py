@@ -8,19 +8,17 @@ from typing import Any, Final, NamedTuple
 
 import sqlalchemy as sa
 
-from blockd.tables.snapshot import SnapshotRow, snapshot
-from blockd.tables.volume import VolumeRow, volume
-from blockd.tables.volume_type import volume_type
+from blockd.read_model import SnapshotRow, VolumeRow, snapshot, volume, volume_type
 from computed import states
-from computed.tables.server import server
+from computed.read_model import server
 from core.auth.service_token import SERVICE
 from core.sql import rows
 from core.sql.database import Connection, Database
 from core.sql.rows import Condition
 from core.sql.table import Table
+from imaged.read_model import image
 from imaged.states import READABLE
-from imaged.tables.image import image
-from networkd.tables.router import floatingip
+from networkd.read_model import floatingip
 
 BATCH_SIZE = 500
 

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 import msgspec
 import sqlalchemy as sa
 
-from authd.tables.project import project
-from computed.tables.server import disk, server
+from authd.read_model import project
+from computed.read_model import disk, server
 from core.errors import RingstackError
 from core.sql import rows
 from core.sql.database import Connection

@@ -11,7 +11,7 @@ from collections.abc import Collection
 
 import sqlalchemy as sa
 
-from authd.tables import project as identity
+from authd.read_model import project as project_table
 from core.errors import RingstackError
 from core.sql import rows
 from core.sql.database import Changes, Connection
@@ -78,7 +78,7 @@ class UsageRecorder(Component):
     async def _new_row(
         self, db: Connection, kind: str, name: str, state: BillableState, start_us: int
     ) -> UsageRow:
-        owner = await rows.by_id(db, identity.project, state.project_id)
+        owner = await rows.by_id(db, project_table, state.project_id)
         return {
             "id": self._service.new_id(),
             "kind": kind,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 
-from authd.tables.project import project
+from authd.read_model import project
 from core.json_types import JsonObject
 from core.sql import rows
 from core.telemetry import alarm_text

@@ -12,22 +12,27 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 
 import sqlalchemy as sa
 
-from authd.tables import project as identity
-from blockd.tables.attachment import attachment
-from blockd.tables.backup import BackupRow, backup
-from blockd.tables.snapshot import SnapshotRow, snapshot
-from blockd.tables.volume import VolumeRow, volume
-from blockd.tables.volume_type import volume_type
-from computed.db import servers
+from authd.read_model import project as project_table
+from blockd.read_model import (
+    BackupRow,
+    SnapshotRow,
+    VolumeRow,
+    attachment,
+    backup,
+    snapshot,
+    volume,
+    volume_type,
+)
+from computed.read_model import server as server_table
 from core.auth.service_token import SERVICE
 from core.errors import RingstackError
 from core.sql import rows
 from core.sql.database import Connection
 from core.telemetry.batches import SERVER
 from core.timestamps import SECOND_US
+from imaged.read_model import ImageRow, image
 from imaged.states import READABLE
-from imaged.tables.image import ImageRow, image
-from networkd.tables.router import FloatingipRow, floatingip
+from networkd.read_model import FloatingipRow, floatingip
 from ringstack.services.telemetry import periodic_lease
 from ringstack.services.telemetry.collection.resource_registry import (
     CREATED_BY_SERVICE,
@@ -58,7 +63,7 @@ DELETED_QUEUES_MAX = 1000
 SERVER_DISK_OWNER = SERVICE.project_id
 ACCOUNT = "swift_account"  # Also the resource type of buckets.
 Level = tuple[MeteredResource, Mapping[str, float]]
-PROJECT_IDS = sa.select(identity.project.c.id).where(sa.not_(identity.project.c.is_domain))
+PROJECT_IDS = sa.select(project_table.c.id).where(sa.not_(project_table.c.is_domain))
 ACTIVE_RESOURCE = (CURRENT, CREATED_BY_SERVICE, RESOURCES.c.ended_us.is_(None))
 IS_BUCKET = (RESOURCES.c.type == ACCOUNT) & (
     RESOURCES.c.original_resource_id != RESOURCES.c.project_id
@@ -158,8 +163,8 @@ async def database_levels(db: Connection) -> AsyncIterator[Level]:
 
 async def existing_server_resources(db: Connection) -> set[str]:
     """Return the resource names of all existing servers, disks and interfaces."""
-    statement = sa.select(servers.TABLE.c.id, servers.TABLE.c.number)
-    numbers = dict(await rows.fetch_tuples(db, statement.where(servers.TABLE.c.deleted_us == 0)))
+    statement = sa.select(server_table.c.id, server_table.c.number)
+    numbers = dict(await rows.fetch_tuples(db, statement.where(server_table.c.deleted_us == 0)))
     names = set(numbers)
     ids = list(numbers)
     for at in range(0, len(ids), BATCH_SIZE):
@@ -197,7 +202,7 @@ async def deleted_resources(
     server_ids = sorted(set(server_of.values()))
     for at in range(0, len(server_ids), BATCH_SIZE):
         batch = server_ids[at : at + BATCH_SIZE]
-        server_rows = await rows.filter_in(db, servers.TABLE, "id", batch)
+        server_rows = await rows.filter_in(db, server_table, "id", batch)
         deleted_at |= {row["id"]: row["deleted_us"] for row in server_rows if row["deleted_us"]}
     return [
         (resource_id, deleted_at.get(server_of.get(resource_id, ""), now_us))

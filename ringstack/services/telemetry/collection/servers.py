@@ -8,8 +8,8 @@ from typing import NamedTuple
 import sqlalchemy as sa
 from msgspec.structs import replace
 
-from computed.db import servers
-from computed.tables.server import ServerRow
+from computed.read_model import ServerRow, get_disks, get_nics, servers_on_host
+from computed.read_model import server as server_table
 from core.sql import rows
 from core.sql.database import Connection
 from core.telemetry.batches import DISK, INTERFACE, SERVER, Reading
@@ -76,8 +76,8 @@ class HostResources(NamedTuple):
 
 async def parts_of(db: Connection, server_ids: Sequence[str]) -> set[tuple[str, str, str]]:
     """Return the servers' devices as (server ID, kind, name on the host)."""
-    disks = await servers.get_disks(db, *server_ids)
-    nics = await servers.get_nics(db, *server_ids)
+    disks = await get_disks(db, *server_ids)
+    nics = await get_nics(db, *server_ids)
     disk_parts = {(row["server_id"], DISK, row["device"].removeprefix("/dev/")) for row in disks}
     return disk_parts | {
         (row["server_id"], INTERFACE, tap_name(row["port_id"])) for row in nics if row["port_id"]
@@ -91,7 +91,7 @@ async def match_readings(
 
     Readings of other hosts' servers and of unknown devices, such as config drives, are dropped.
     """
-    host_servers = {row["id"]: row for row in await servers.list_on_host(db, host)}
+    host_servers = {row["id"]: row for row in await servers_on_host(db, host)}
     reported_ids = {reading.server_id for reading in readings}
     parts = await parts_of(db, sorted(reported_ids & host_servers.keys()))
     current = [
@@ -121,7 +121,7 @@ async def _previously_hosted(
         return {}
     former = await rows.fetch_all(db, sa.select(RESOURCES).where(RESOURCES.c.id.in_(server_ids)))
     hosted_ids = {row["id"] for row in former if _was_on(row, host, taken_us)}
-    server_rows = await rows.filter_in(db, servers.TABLE, "id", sorted(hosted_ids))
+    server_rows = await rows.filter_in(db, server_table, "id", sorted(hosted_ids))
     return {row["id"]: row for row in server_rows}
 
 

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from authd.tables import project as identity
+from authd.read_model import project as project_table
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
@@ -70,7 +70,7 @@ class TrafficCalls:
         for at in range(0, len(project_ids), BATCH_SIZE):
             batch = project_ids[at : at + BATCH_SIZE]
             async with self._service.database.read() as db:
-                project_rows = await rows.filter_in(db, identity.project, "id", batch)
+                project_rows = await rows.filter_in(db, project_table, "id", batch)
             for row in project_rows:
                 samples += await self._project_samples(by_project[row["id"]], report.taken_us)
         for at in range(0, len(samples), BATCH_SIZE):
