@@ -32,7 +32,6 @@ _VOTES = frozenset(
     {
         wire.PREPARE,
         wire.PREPARE_SERIES,
-        wire.BEGIN_SWEEP,
         wire.REFERENCES,
         wire.SCAN,
         wire.READ_MANY,
