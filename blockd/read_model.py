@@ -2,7 +2,7 @@
 
 from blockd.db.attachments import Export
 from blockd.db.volume_types import default_for as default_volume_type
-from blockd.db.volume_types import find as find_volume_type
+from blockd.db.volume_types import find as volume_type_named
 from blockd.db.volume_types import has_access as may_use_volume_type
 from blockd.tables.attachment import attachment
 from blockd.tables.backup import BackupRow, backup

@@ -17,7 +17,6 @@ from computed.tables.server import ServerRow
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Table
-from ringstack.services.baremetal.service import Service
 
 
 class NodeOffer(NamedTuple):

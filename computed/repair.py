@@ -95,6 +95,6 @@ async def delete_allocation(db: Connection, service: Service, finding: Finding) 
     await claims.release(db, service, finding["consumer_id"])
 
 
-async def recount_usage(db: Connection, service: Service, finding: Finding) -> None:
+async def recount_usage(db: Connection, _service: Service, finding: Finding) -> None:
     """Recompute a host's resource usage as the sum of its allocations."""
     await claims.recount(db, finding["provider_id"], finding["resource_class"])

@@ -16,7 +16,6 @@ from urllib.parse import urlsplit
 
 from core.aws.audit import OPERATION
 from core.env import Env
-from core.http.message import Request
 from core.http.request_recorder import RequestRecorder
 from core.http.server import Request, Response
 from core.observability.audit import AUDIT, Operation

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 
 from core.aws import policy
 from core.aws.principal import Principal
+from core.timestamps import SECOND_US
 
 # A trusted proxy does not report the client's TLS version. docs/operations/https.md requires this
 # minimum.

@@ -7,8 +7,8 @@ from contextlib import suppress
 from blockd.read_model import (
     VolumeTypeRow,
     default_volume_type,
-    find_volume_type,
     may_use_volume_type,
+    volume_type_named,
 )
 from core.api.fault import bad_request
 from core.errors import NotFound
@@ -26,7 +26,7 @@ SERVER_GROUPS = "/compute/v2.1/os-server-groups"
 
 async def find_volume_type(db: Connection, project_id: str, name: str) -> VolumeTypeRow:
     """Return a volume type that a project may use, its default for "", or raise Fault 400."""
-    base = await (find_volume_type(db, name) if name else default_volume_type(db, project_id))
+    base = await (volume_type_named(db, name) if name else default_volume_type(db, project_id))
     if base is None or not await may_use_volume_type(db, base, project_id):
         raise bad_request(f"Volume type {name} could not be found.")
     return base
