@@ -56,8 +56,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The applied settings of one machine, and the state that Ringstack maintains for it.
 
     `ringstack up` derives the settings from `ringstack.toml`, so a command that changes one must
-    also change that file (`ringstack.settings.file`). Each field that holds a Struct is a table of that
-    file, named without the suffix `_settings`. An unknown key is an error.
+    also change that file (`ringstack.settings.file`). Each field that holds a Struct is a table of
+    that file, named without the suffix `_settings`. An unknown key is an error.
 
     Attributes:
         node: This machine's name in the ring, which lists its devices.
@@ -67,8 +67,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             that uses only Unix sockets.
         plain_links: Disables TLS on the data path between nodes.
         objectd_count: The maximum number of storage processes. None means one per device.
-        without: The disabled services (see `ringstack.apid.services`). `compute` is not a service: it means
-            that this machine runs no guests and no guest networks.
+        without: The disabled services (see `ringstack.apid.services`). `compute` is not a service:
+            it means that this machine runs no guests and no guest networks.
         former: Previous client addresses (HOST:PORT), which the catalog may still list.
         public_url: The APIs' address (SCHEME://HOST[:PORT]) if it is not this machine's own.
         public_object_url: The same for the object store.

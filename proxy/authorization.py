@@ -32,7 +32,6 @@ from proxy.snapshot import Snapshot
 from store.contract import Check, Store
 from store.record import UPLOADS, ListQuery, ObjectName, ObjectRecord
 
-SECOND_US = 1_000_000
 Context = Mapping[str, Sequence[str]]
 
 # Container attributes that can restrict even users of the container's own account.

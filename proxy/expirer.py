@@ -59,8 +59,8 @@ async def expire_device(
 ) -> int:
     """Delete the registers that one device reports as expired at `now_s`, and return the count.
 
-    With `early`, process only the queue of replaced blobs (`store.objects.reaper`). When space is low, the
-    caller sets `early` and passes a future `now_s` to release those blobs sooner.
+    With `early`, process only the queue of replaced blobs (`store.objects.reaper`). When space is
+    low, the caller sets `early` and passes a future `now_s` to release those blobs sooner.
     """
     deleted = 0
     # Failing partitions, which are skipped so that they do not delay the others.

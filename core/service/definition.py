@@ -1,6 +1,7 @@
 """The declaration of a control-plane service and of its APIs.
 
-Each service package has one `DEFINITION` in its `app` module, and one line in `ringstack.apid.services`.
+Each service package has one `DEFINITION` in its `app` module, and one line in
+`ringstack.apid.services`.
 """
 
 from __future__ import annotations

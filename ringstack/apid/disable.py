@@ -1,7 +1,7 @@
 """Preparation of the database for services that an operator disables.
 
-`ringstack up` runs `python -m ringstack.apid.disable --data DIR SERVICE…` once, while the cloud is stopped.
-It is a separate process, so that no lasting process imports a disabled service.
+`ringstack up` runs `python -m ringstack.apid.disable --data DIR SERVICE…` once, while the cloud is
+stopped. It is a separate process, so that no lasting process imports a disabled service.
 """
 
 from __future__ import annotations

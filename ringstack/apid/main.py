@@ -1,7 +1,7 @@
 """Entry point of the API process, which serves all services on one port.
 
-Run it as `python -m ringstack.apid.main --data DIR`. The process may crash at any time: acknowledged changes
-are in the database, and other processes verify tokens without it.
+Run it as `python -m ringstack.apid.main --data DIR`. The process may crash at any time:
+acknowledged changes are in the database, and other processes verify tokens without it.
 """
 
 from __future__ import annotations

@@ -46,7 +46,8 @@ def check_nodes(reports: Mapping[str, NodeReport], controllers: Sequence[str]) -
             f"these controllers do not respond: {', '.join(silent)}. Start them with `ringstack "
             f"up`. If they are lost, pass --sqlite-on (see {GUIDE})",
         )
-    # See `ringstack.backup.preconditions.check_nodes_stopped` for the positions that such a node holds.
+    # See `ringstack.backup.preconditions.check_nodes_stopped` for the positions that such a node
+    # holds.
     if serving := [name for name, report in reports.items() if report.daemons.get("apid") == ""]:
         raise Conflict(
             "NodesRunning",

@@ -37,7 +37,7 @@ LAYOUT = {"deps/bin": "bin", "deps/jars": "jars", "lib": "zips", "": ""}
 UNUSED_FILES = re.compile(
     r"\.cmd$|kubernetes|volcano-|vertx-|spark-yarn|-osx-|-windows-|^setup\.|^MANIFEST"
 )
-HOME = "/opt/spark"  # ringstack/services/managed_guests/agent/spark_config.py has the same paths and user.
+HOME = "/opt/spark"  # managed_guests/agent/spark_config.py has the same paths and user.
 USER_ID = 185
 # The job whose classes go into the class data sharing (CDS) archive. Its S3 server rejects all
 # requests, which suffices to load the client.

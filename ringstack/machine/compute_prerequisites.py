@@ -1,7 +1,7 @@
 """Detection and installation of the prerequisites for guests and their networks.
 
-`python -m ringstack.machine.compute_prerequisites` installs them on Debian and must run as root. `make
-setup` calls it.
+`python -m ringstack.machine.compute_prerequisites` installs them on Debian and must run as root.
+`make setup` calls it.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
 """Gossip of rings, throttles, membership lists and keys between nodes.
 
-Every node regularly polls a few others for newer versions (`ringstack.noded.peer_rotation`). Polling is
-sufficient: a node that was offline catches up on its next poll, and no node tracks the others'
-needs. Fetched data is verified before it is stored, using the ring file's checksum and the primary
-node's signature on the list. Keys come only from the primary node, so a node also polls the primary
-node whenever a peer has different keys. With high availability, keys come from any controller.
+Every node regularly polls a few others for newer versions (`ringstack.noded.peer_rotation`).
+Polling is sufficient: a node that was offline catches up on its next poll, and no node tracks the
+others' needs. Fetched data is verified before it is stored, using the ring file's checksum and the
+primary node's signature on the list. Keys come only from the primary node, so a node also polls the
+primary node whenever a peer has different keys. With high availability, keys come from any
+controller.
 
 A node whose membership list was restored from an older copy does not know the newer nodes and
 rejects their connections. Those nodes push the newer list to it, and it trusts the list's
@@ -311,9 +312,8 @@ def accept_membership(trust: Trust, store: RingStore, data: bytes) -> None:
     """
     if decode_signed(data).roster.version <= trust.membership().version:
         return
-    from ringstack.noded import (
-        certificate_authority,  # Imports the certificate library, which is rarely needed.
-    )
+    # Imports the certificate library, which is rarely needed.
+    from ringstack.noded import certificate_authority
 
     signed = certificate_authority.verify((trust.directory / AUTHORITY).read_bytes(), data)
     with ring_lock.locked(store, LOCK_WAIT_S):

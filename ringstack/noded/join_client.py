@@ -28,9 +28,8 @@ async def fetch_authority(address: str, fingerprint: bytes, *, wait_s: float = 0
         Refused: The fingerprint does not match.
         Unavailable: The node did not answer.
     """
-    from ringstack.noded import (
-        certificate_authority,  # Imports the certificate library, which is rarely needed.
-    )
+    # Imports the certificate library, which is rarely needed.
+    from ringstack.noded import certificate_authority
 
     context = _context()
     # No secret is sent before the fingerprint has been compared.

@@ -1,8 +1,8 @@
 """Entry point of the node daemon, which runs each machine's background work.
 
-Run it with `python -m ringstack.noded.main --data DIR`. It repairs its node's devices, fetches newer rings
-and membership lists, and admits joining nodes. One node daemon also sweeps the whole cluster. No
-client response depends on it: it may be down at any time, and its work is only delayed.
+Run it with `python -m ringstack.noded.main --data DIR`. It repairs its node's devices, fetches
+newer rings and membership lists, and admits joining nodes. One node daemon also sweeps the whole
+cluster. No client response depends on it: it may be down at any time, and its work is only delayed.
 """
 
 from __future__ import annotations
@@ -133,9 +133,8 @@ def role_duties(env: Env, sources: NodeMetrics, store: ClusterStore, fence: Fenc
 
 async def join_cluster(env: Env, sources: NodeMetrics, trust: Trust, role: Role) -> Loops:
     """Start the server for other nodes, and return the loops that only a cluster's nodes run."""
-    from ringstack.noded.database_cluster.metrics import (
-        DatabaseMetrics,  # A single machine never needs it.
-    )
+    # A single machine never needs it.
+    from ringstack.noded.database_cluster.metrics import DatabaseMetrics
 
     installation, cluster = sources.installation, sources.cluster
     server = NodeServer(env, installation, trust, sources.agent.request_pass)

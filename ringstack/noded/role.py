@@ -73,9 +73,8 @@ class Role:
             group.create_task(update_authority_key_forever(env, installation, trust))
             while not installation.config().database:  # noqa: ASYNC110 - a file
                 await asyncio.sleep(POLL_S)
-            from ringstack.noded.cluster_state.election import (
-                Election,  # Imports the database library.
-            )
+            # Imports the database library.
+            from ringstack.noded.cluster_state.election import Election
             from ringstack.noded.cluster_state.follower import Follower
 
             self._election = Election(env, installation, trust)

@@ -1,8 +1,8 @@
 """Collection of the metrics of all daemons of this machine.
 
-Prometheus reads the merged page through `ringstack.noded.metrics_endpoint`. The page is also stored in the
-telemetry service once a minute, so that administrators have a month of history without Prometheus.
-Nothing depends on that history, and samples that cannot be sent are dropped.
+Prometheus reads the merged page through `ringstack.noded.metrics_endpoint`. The page is also stored
+in the telemetry service once a minute, so that administrators have a month of history without
+Prometheus. Nothing depends on that history, and samples that cannot be sent are dropped.
 """
 
 from __future__ import annotations

@@ -331,9 +331,8 @@ class NodeServer:
             raise Unavailable("NotStored", f"cannot store the promise: {error}") from None
 
     def _token(self, call: Frame) -> bytes:
-        from ringstack.noded import (
-            primary,  # Imports the certificate library, which is rarely needed.
-        )
+        # Imports the certificate library, which is rarely needed.
+        from ringstack.noded import primary
 
         valid_s = wire.decode(call.body, int)
         return primary.create_token(self._installation, self._env.wall_us(), valid_s).encode()

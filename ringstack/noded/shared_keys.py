@@ -1,8 +1,8 @@
 """Automatic replication of keys for tokens, credentials, volumes and objects.
 
 The keys are files of the installation (`core.auth.keyring`) and are never stored on a device. The
-primary node rotates them, and other nodes fetch them through `ringstack.noded.gossip`. Nodes accept keys only
-from the primary, because a node that was offline may still list a removed machine.
+primary node rotates them, and other nodes fetch them through `ringstack.noded.gossip`. Nodes accept
+keys only from the primary, because a node that was offline may still list a removed machine.
 
 Encrypted data must stay readable, so a node replaces its keyring only with one that contains all
 its keys. If nodes created keys independently, or one was restored from an older copy, the primary
@@ -10,8 +10,8 @@ adds the keys that it lacks and keeps its own active key. Token keys and the met
 exception, because old ones expire.
 
 With high availability, any controller rotates, and the database orders the rotations
-(`ringstack.noded.cluster_state.sealed_keys`). The keyring with the highest key number is then the newest.
-Nodes accept it from any controller, and a former primary node cannot overwrite it.
+(`ringstack.noded.cluster_state.sealed_keys`). The keyring with the highest key number is then the
+newest. Nodes accept it from any controller, and a former primary node cannot overwrite it.
 """
 
 from __future__ import annotations

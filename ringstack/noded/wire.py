@@ -45,7 +45,8 @@ DATABASE_OPERATIONS = range(20, 24)
 HTTPS_CERTIFICATE = 40  # Returns the generated HTTPS certificate as PEM, or nothing without one.
 PROBE = 44  # Takes a node's name, and returns True if that node accepts a new connection.
 REPORT = 45  # Returns a `ringstack.noded.node_report.NodeReport`.
-# Primary only, without high availability. `ringstack.noded.cluster_state.settings.primary_rows` calls them.
+# Primary only, without high availability. `ringstack.noded.cluster_state.settings.primary_rows`
+# calls them.
 READ_SETTINGS = 46
 WRITE_SETTINGS = 47
 BACKUP_STATUS = 48  # Returns the node's `core.backup_status.BackupStatus`.

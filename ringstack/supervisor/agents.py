@@ -1,8 +1,8 @@
 """The agent supervisor, which runs only the network and compute agents, as root.
 
-Run it as `python -m ringstack.supervisor --agents --data DATA.agents`. An unprivileged user runs the
-other daemons in `DATA`. SIGTERM shuts the guests down and removes their networks. SIGHUP restarts
-this process and the agents, and guests keep running.
+Run it as `python -m ringstack.supervisor --agents --data DATA.agents`. An unprivileged user runs
+the other daemons in `DATA`. SIGTERM shuts the guests down and removes their networks. SIGHUP
+restarts this process and the agents, and guests keep running.
 
 The agents use `DATA.agents` as their data directory, so root never writes where the unprivileged
 user can plant a file or a link. `ringstack.supervisor.agent_directory` maintains that directory.

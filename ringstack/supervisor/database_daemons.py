@@ -33,7 +33,7 @@ def database_specs(installation: Installation, config: Config) -> list[DaemonSpe
 
 
 def _daemon_names(installation: Installation, config: Config) -> list[str]:
-    """Return the daemons in their stop order, which `ringstack.noded.database_cluster.programs` explains."""
+    """Return the daemons in their stop order, which `database_cluster.programs` explains."""
     try:
         record = read_record(installation)
     except (Corrupt, OSError):  # Storage must start. Each daemon reports the error and waits.

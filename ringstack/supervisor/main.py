@@ -390,21 +390,12 @@ def control_plane_specs(installation: Installation) -> list[DaemonSpec]:
         runs_apis &= not is_paused(installation)
     spec = partial(DaemonSpec, low_memory=True, database=config.database)
     if runs_apis:
-        specs.append(
-            spec("apid", 1, ("ringstack.apid.main", "--data", data), listens="api", stop_order=1)
-        )
-        specs.append(
-            spec(
-                "meterd",
-                1,
-                ("ringstack.services.telemetry.main", "--data", data),
-                late=True,
-                stop_order=2,
-            )
-        )
-    specs.append(
-        spec("noded", 1, ("ringstack.noded.main", "--data", data), listens="metrics", late=True)
-    )
+        apid = ("ringstack.apid.main", "--data", data)
+        meterd = ("ringstack.services.telemetry.main", "--data", data)
+        specs.append(spec("apid", 1, apid, listens="api", stop_order=1))
+        specs.append(spec("meterd", 1, meterd, late=True, stop_order=2))
+    noded = ("ringstack.noded.main", "--data", data)
+    specs.append(spec("noded", 1, noded, listens="metrics", late=True))
     return _enabled(specs, config.without)
 
 

@@ -99,7 +99,7 @@ def plan_upgrade(installation: Installation, database: str = "") -> Plan:
         after = with_active(with_promise(after, release.newest), release.newest)
     elif config.database:
         if after.active < release.newest or not (installation.identity / AUTHORITY_KEY).exists():
-            migrations = []  # The API process waits for the other nodes (`ringstack.apid.schema_gate`).
+            migrations = []  # The API process waits for the other nodes (`apid.schema_gate`).
     # Older releases cannot use the new tables. An interrupted upgrade may have migrated them.
     elif migrations or (revisions and (installation.data / UPGRADING).exists()):
         after = with_promise(after, release.newest)

@@ -2,9 +2,9 @@
 
 Each returned row describes a violation.
 
-`ringstack.apid.check.rules` checks that services, hosts and storage agree at rest. This module adds checks on
-data that only the simulator and its users have. The queries use the service tables and the `seen`
-tables (`sim.plane.invariant_checker`), which hold the state of hosts, storage and users.
+`ringstack.apid.check.rules` checks that services, hosts and storage agree at rest. This module adds
+checks on data that only the simulator and its users have. The queries use the service tables and
+the `seen` tables (`sim.plane.invariant_checker`), which hold the state of hosts, storage and users.
 
 `ALWAYS` applies at every moment. `STUCK` and `WHEN_IDLE` apply once no operation is in progress.
 `EMPTY` applies after everything was deleted.

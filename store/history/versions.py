@@ -2,7 +2,8 @@
 
 One record is authoritative. It is the newest version, and embeds the entries of the older ones. An
 entry is a version without its body, or a reference to an immutable page of entries
-(`store.history.paged_history`). Any change to any version therefore commits in one register mutation.
+(`store.history.paged_history`). Any change to any version therefore commits in one register
+mutation.
 
 Long fields of an older version, such as a manifest with thousands of parts, move to a separate
 overflow record so that readers need not fetch them.

@@ -6,8 +6,8 @@ Readers may be at any proxy, so the delay must outlive this process. On shutdown
 entries are written to a cluster record that expires when they are due. The expirer of any proxy
 then continues. The orphan sweep finds entries lost when a process is killed.
 
-A reader that outlasts the delay holds a lease (`store.objects.reader_leases`), and its blobs are kept. When
-space is low, the delay shrinks to the time that readers need to write their leases
+A reader that outlasts the delay holds a lease (`store.objects.reader_leases`), and its blobs are
+kept. When space is low, the delay shrinks to the time that readers need to write their leases
 (`store.capacity`).
 """
 

@@ -1,8 +1,8 @@
 """Decision logic of a CASPaxos proposer and of a quorum reader. Pure.
 
-Each function evaluates the responses of one round, and `store/register/registers.py` runs the rounds.
-ARCHITECTURE.md explains the following rules and the failure that each prevents. An executable model
-has checked them.
+Each function evaluates the responses of one round, and `store/register/registers.py` runs the
+rounds. ARCHITECTURE.md explains the following rules and the failure that each prevents. An
+executable model has checked them.
 
 - An accept requires a majority of granted prepares, and builds on the highest ballot among them.
 - A result that depends on a record (a failed condition or a read) requires that record on a

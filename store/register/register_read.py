@@ -21,7 +21,7 @@ RETRY_S = (0.002, 0.005, 0.01, 0.02, 0.04)
 
 
 class RegisterReader(ABC):
-    """The read path of `store.register.registers.Registers`, and the retry helpers that mutations share."""
+    """The read path of `Registers`, and the retry helpers that mutations share."""
 
     def __init__(self, cluster: Cluster, cache: RecordCache | None) -> None:
         self._cluster = cluster

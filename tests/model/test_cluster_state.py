@@ -1,7 +1,8 @@
 """Exhaustive search of the lease and of epoch commits, across crashes and database failovers.
 
-The model follows `ringstack.noded.cluster_state`, and calls the same pure rules. A takeover is allowed at any
-time, so no result depends on a clock. Any node can pause forever between two steps, or crash.
+The model follows `ringstack.noded.cluster_state`, and calls the same pure rules. A takeover is
+allowed at any time, so no result depends on a clock. Any node can pause forever between two steps,
+or crash.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Exhaustive search of the protocol that raises the shared format.
 
-The model follows `ringstack.noded.format_agreement`, and calls the same pure rules. Between any two steps, a
-node can stop, start on either release, join, repeat its join with a new directory, or be removed.
+The model follows `ringstack.noded.format_agreement`, and calls the same pure rules. Between any two
+steps, a node can stop, start on either release, join, repeat its join with a new directory, or be
+removed.
 """
 
 from __future__ import annotations

@@ -4,7 +4,8 @@ The endpoint is for the operator of the control plane machine. It is served only
 local socket, to callers with the cluster key.
 
 A single check of a busy cloud also reports operations in progress. A difference counts only if a
-second check, some seconds later, reports it again (`ringstack.apid.check.compare.persistent_differences`).
+second check, some seconds later, reports it again
+(`ringstack.apid.check.compare.persistent_differences`).
 """
 
 from __future__ import annotations

@@ -95,9 +95,8 @@ async def _check_daemon(name: str, ports: dict[str, int]) -> list[Finding]:
 
 def damage_findings(page: str) -> Iterator[Finding]:
     """Yield a finding for each damage report in the metrics of a daemon. Pure."""
-    from ringstack.services.telemetry.prometheus.scrape import (
-        parse_exposition,  # Telemetry may be disabled.
-    )
+    # Telemetry may be disabled.
+    from ringstack.services.telemetry.prometheus.scrape import parse_exposition
 
     for sample in parse_exposition(page):
         if sample.labels["__name__"] == DAMAGED_DATA.name:

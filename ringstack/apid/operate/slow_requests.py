@@ -34,7 +34,8 @@ OPERATION_LABELS = {  # Labels for frame types; other types are shown by number.
         objects.GET_BLOB: "read blob",
         objects.GET_BYTE_RANGES: "read blob",
         objects.TOUCH: "touch blob",
-        # Numbers from `blockd.agent.wire` and `ringstack.services.telemetry.wire`, whose services may be disabled.
+        # Numbers from `blockd.agent.wire` and `ringstack.services.telemetry.wire`, whose services
+        # may be disabled.
         80: "open volume",
         81: "close volume",
         82: "flush volume",

@@ -125,9 +125,8 @@ def check_haproxy(without: Collection[str]) -> Iterator[Finding]:
     """Check that HAProxy is installed, unless the setting `without` excludes load balancers."""
     if not runs_guests(without) or "load-balancer" in disabled_services(without):
         return
-    from ringstack.services.load_balancer.agent import (
-        haproxy,  # Imported here, because the service is optional.
-    )
+    # Imported here, because the service is optional.
+    from ringstack.services.load_balancer.agent import haproxy
 
     if missing := haproxy.missing_prerequisite():
         advice = "load balancers cannot run on this machine until you install it"

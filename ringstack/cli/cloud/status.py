@@ -50,9 +50,8 @@ def status(data: Path, *, as_json: bool) -> None:
     if not rows:
         click.echo("not running; `ringstack up` starts it")
         return
-    from ringstack.cli.cloud.availability import (
-        survey_findings,  # Imported here because it is slow to load.
-    )
+    # Imported here because it is slow to load.
+    from ringstack.cli.cloud.availability import survey_findings
 
     for index, finding in enumerate(survey_findings(installation)):
         if not index or not finding.good or finding.note:

@@ -1,7 +1,7 @@
 """System-wide installation of the command and its systemd unit (`make install`).
 
-Run `python -m ringstack.cli.cloud.systemd [--data DIR]` as root. The installation is idempotent, and
-`--uninstall` reverses it.
+Run `python -m ringstack.cli.cloud.systemd [--data DIR]` as root. The installation is idempotent,
+and `--uninstall` reverses it.
 """
 
 from __future__ import annotations

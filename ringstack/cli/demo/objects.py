@@ -3,9 +3,9 @@
 It stores a directory tree through S3, kills a storage node halfway, and reads everything back
 through Swift. It compares every byte and reports the timings.
 
-If guests can run, it then boots and uses a server (`ringstack.cli.demo.server`). `--stay` keeps the cloud
-running in the foreground. `ringstack demo stack` deploys an application from one template instead
-(`ringstack.cli.demo.stack`).
+If guests can run, it then boots and uses a server (`ringstack.cli.demo.server`). `--stay` keeps the
+cloud running in the foreground. `ringstack demo stack` deploys an application from one template
+instead (`ringstack.cli.demo.stack`).
 """
 
 from __future__ import annotations

@@ -104,7 +104,8 @@ def chart_of(
         lines: The name and the points of each series, oldest first. The position of a series
             determines its colour.
         span: The start, the end and the interval between points, in seconds.
-        format_value: Converts a value to a label with its unit. See `ringstack.dashboard.charts.units`.
+        format_value: Converts a value to a label with its unit. See
+            `ringstack.dashboard.charts.units`.
         top: The value axis reaches at least this value.
         threshold: The value at which to draw a horizontal line.
         forecast: Future points, which are drawn as a dashed line.

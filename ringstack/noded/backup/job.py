@@ -1,6 +1,7 @@
 """One backup: an archive is created, stored at every destination, and recorded in the status.
 
-The node daemon runs `python -m ringstack.noded.backup.job --data DIR`, so that its own memory use stays low.
+The node daemon runs `python -m ringstack.noded.backup.job --data DIR`, so that its own memory use
+stays low.
 """
 
 from __future__ import annotations

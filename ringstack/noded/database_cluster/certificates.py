@@ -1,7 +1,8 @@
 """The two certificate authorities of the database cluster, and the certificates that they issue.
 
-Keys are ECDSA P-256, which libpq, etcd and HAProxy all accept. As in `ringstack.noded.certificate_authority`,
-certificates do not expire: PostgreSQL accepts only the names of current nodes.
+Keys are ECDSA P-256, which libpq, etcd and HAProxy all accept. As in
+`ringstack.noded.certificate_authority`, certificates do not expire: PostgreSQL accepts only the
+names of current nodes.
 """
 
 from __future__ import annotations

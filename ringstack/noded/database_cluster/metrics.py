@@ -41,9 +41,8 @@ class DatabaseMetrics:
             if node not in self._trust.membership().controllers:
                 self._health = None
                 continue
-            from ringstack.noded.database_cluster.health import (
-                query_health,  # Other nodes never need it.
-            )
+            # Other nodes never need it.
+            from ringstack.noded.database_cluster.health import query_health
 
             try:
                 self._health = await query_health(self._env, self._installation)

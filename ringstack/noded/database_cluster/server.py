@@ -99,9 +99,8 @@ class DatabaseServer:
         return msgspec.structs.replace(report, free_bytes=disk.free, size_bytes=disk.total)
 
     def _enroll(self, caller: str, public_key: bytes) -> messages.Enrollment:
-        from ringstack.noded.database_cluster import (
-            certificates,  # Imports the certificate library.
-        )
+        # Imports the certificate library.
+        from ringstack.noded.database_cluster import certificates
 
         record, member = read_record(self._installation), self._trust.membership().member(caller)
         if record is None or member is None:

@@ -21,7 +21,7 @@ class InstanceRow(TypedDict):
 
     Attributes:
         status: Trove's status, as the API shows it.
-        step: The current step of the operation in progress (`ringstack.services.database.lifecycle.plan`), or "".
+        step: The current step of the operation in progress (`database.lifecycle.plan`), or "".
         deadline_us: The time at which `step` fails.
         target: The parameters of the operation in progress.
         fault: The reason why the last operation failed, or "".
@@ -242,6 +242,6 @@ DEFAULTS = {
     "ram": UNLIMITED,
     "backups": 50,
     "configurations": 50,
-    "history": 40,  # In GB. `ringstack.services.database.lifecycle.history` enforces it; it rejects no request.
+    "history": 40,  # In GB. `database.lifecycle.history` enforces it; it rejects no request.
 }
 QUOTA = Quota(limits, DEFAULTS, _usage)

@@ -13,7 +13,7 @@ Key = Annotated[str, column(primary_key=True)]
 class RecordRow(TypedDict):
     """A resource that only EC2 has, or the EC2 attributes of an OpenStack resource.
 
-    `id` is the resource's UUID, and `kind` is the name of its `ringstack.services.ec2.mapping.ids.Kind`.
+    `id` is the resource's UUID, and `kind` is the name of its `ec2.mapping.ids.Kind`.
     """
 
     project_id: Key

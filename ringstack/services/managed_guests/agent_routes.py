@@ -35,7 +35,7 @@ UNCHANGED_REPORT_US = 5_000_000  # An unchanged report is stored at most once in
 
 
 class Report(msgspec.Struct):
-    """An agent's report. `ringstack.services.managed_guests.contract.Guest` describes the fields."""
+    """An agent's report. `managed_guests.contract.Guest` describes the fields."""
 
     boot_id: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f-]{1,64}\Z")]
     applied_generation: Annotated[int, msgspec.Meta(ge=0)]
@@ -81,9 +81,8 @@ class AgentRoutes(Component[Service]):
 
     async def bundle(self, call: ApiRequest) -> ApiResponse:
         """Return the agent's zip application."""
-        from ringstack.services.managed_guests.bundle import (
-            agent_bundle,  # Only clouds with guests need `zipfile`.
-        )
+        # Only clouds with guests need `zipfile`.
+        from ringstack.services.managed_guests.bundle import agent_bundle
 
         async with self._database.read() as db:
             await _authenticated_guest(db, call)

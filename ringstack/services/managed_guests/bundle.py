@@ -12,7 +12,7 @@ MAIN = "import sys\nfrom agent.loop import main\nmain(sys.argv[1])\n"
 
 @functools.cache
 def agent_bundle() -> bytes:
-    """Return a zip application that contains `ringstack.services.managed_guests.agent` as the package `agent`."""
+    """Return a zip application that contains `managed_guests.agent` as the package `agent`."""
     root, output = Path(__file__).parent, io.BytesIO()
     with zipfile.ZipFile(output, "w", zipfile.ZIP_DEFLATED) as archive:
         archive.writestr("__main__.py", MAIN)

@@ -41,7 +41,7 @@ class GuestRequest(msgspec.Struct, frozen=True):
         project_id: The user's project, which pays for the guest.
         name: The server's name.
         network_id: The caller must have checked that the user may attach ports to it.
-        desired: The first desired state of the engine's module in `ringstack.services.managed_guests.agent`.
+        desired: The first desired state of the engine's module in `managed_guests.agent`.
         volume_id: An available volume of the service project, which the guest gets as its data
             disk. It outlives the guest.
         server_group_id: A server group of the service project.

@@ -12,7 +12,7 @@ TIMEOUT_MINUTES_MAX = 1440
 class DefinitionBody(TypedDict, total=False):
     """The keys that define a stack.
 
-    `ringstack.services.orchestration.template.definition` checks their types, because it reports errors as Heat does.
+    `orchestration.template.definition` checks their types, because it reports errors as Heat does.
     """
 
     template: Any

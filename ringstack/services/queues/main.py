@@ -1,7 +1,7 @@
 """The queue daemon, which serves SQS, SNS and Zaqar to the relays of its node.
 
-The supervisor holds the daemon's socket, and runs `python -m ringstack.services.queues.main --data DIR` at the first
-connection. All state is in the ring, so the daemon may crash at any time.
+The supervisor holds the daemon's socket, and runs `python -m ringstack.services.queues.main --data
+DIR` at the first connection. All state is in the ring, so the daemon may crash at any time.
 """
 
 from __future__ import annotations

@@ -73,7 +73,7 @@ class Measures(Protocol):
         ...
 
     async def calculate(self, name: str, request: Any) -> Any:
-        """Run one of `ringstack.services.telemetry.calculations` on a request of plain data.
+        """Run one of `telemetry.calculations` on a request of plain data.
 
         Cancelling the caller stops the calculation.
 

@@ -1,4 +1,4 @@
-"""Client of the meter daemon that implements `ringstack.services.telemetry.contract.Measures`.
+"""Client of the meter daemon that implements `telemetry.contract.Measures`.
 
 The API process uses it so that it never runs calculations itself.
 """

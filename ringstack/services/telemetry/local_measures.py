@@ -1,4 +1,4 @@
-"""In-process `ringstack.services.telemetry.contract.Measures`, used by the meter daemon and by tests."""
+"""In-process `telemetry.contract.Measures`, used by the meter daemon and by tests."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Meter daemon, which stores all metric points on the ring and runs calculations.
 
-Run it with `python -m ringstack.services.telemetry.main --data DIR`. It may crash at any time, because acknowledged
-points are already on the ring. Each node may run one; they all share the same points.
+Run it with `python -m ringstack.services.telemetry.main --data DIR`. It may crash at any time,
+because acknowledged points are already on the ring. Each node may run one; they all share the same
+points.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ EMPTY_SERIES = Series(np.empty(0, np.int64), np.empty(0, np.float64))
 
 
 class Points(Protocol):
-    """Storage interface for metric points. See `ringstack.services.telemetry.contract` for the guarantees."""
+    """Storage interface for metric points. See `telemetry.contract` for the guarantees."""
 
     async def write(self, batch: Batch) -> None:
         """Store a batch of points."""

@@ -1,4 +1,4 @@
-"""RPC server of the meter daemon, which maps frames to `ringstack.services.telemetry.contract.Measures`."""
+"""RPC server of the meter daemon, which maps frames to `telemetry.contract.Measures`."""
 
 from __future__ import annotations
 

@@ -26,8 +26,7 @@ async def follow_shared_settings(installation: Installation, trust: Trust) -> No
     rows_path(installation).unlink(missing_ok=True)
     while not installation.config().database:  # noqa: ASYNC110 - a file
         await asyncio.sleep(POLL_S)
-    from ringstack.noded.cluster_state.settings.sync import (
-        synchronize_forever,  # Imports SQLAlchemy.
-    )
+    # Imports SQLAlchemy.
+    from ringstack.noded.cluster_state.settings.sync import synchronize_forever
 
     await synchronize_forever(installation)

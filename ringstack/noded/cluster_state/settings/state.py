@@ -36,7 +36,8 @@ class State(msgspec.Struct):
         proposals: The unpublished values of the items that are not files.
         initial: The node's settings before its first synchronization.
         from_environment: The keys of the initial settings that were not in `ringstack.toml`.
-        seen: For keys of `ringstack.toml`, the values that are not edits (`ringstack.settings.shared`).
+        seen: For keys of `ringstack.toml`, the values that are not edits
+            (`ringstack.settings.shared`).
         unshared: The items for which the node has its own value. The default describes a record
             that an older release has written.
     """

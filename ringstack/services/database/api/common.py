@@ -66,7 +66,7 @@ def with_trove_statuses(route: Route) -> Route:
 
 @contextmanager
 def rejecting(status: int = 400) -> Iterator[None]:
-    """Convert the ValueError of a check in `ringstack.services.database.datastores` to a Fault."""
+    """Convert the ValueError of a check in `database.datastores` to a Fault."""
     try:
         yield
     except ValueError as error:

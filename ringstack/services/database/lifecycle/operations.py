@@ -2,7 +2,7 @@
 
 Each function runs in the caller's `Database.shared_transaction`, after the caller has authorized
 the request and validated its body. It checks states and quotas, and records the operation, which
-`ringstack.services.database.lifecycle.reconciler` completes. Errors are `Fault` with Trove's status (422 if the
+`database.lifecycle.reconciler` completes. Errors are `Fault` with Trove's status (422 if the
 instance is not ready), `OverQuota`, and the `Refused` errors of lower services.
 """
 

@@ -1,7 +1,7 @@
 """The reconciler's decisions, as functions of stored state that perform no I/O.
 
-`InstanceRow.step` selects a method of `Planner`. docs/internals/databases.md lists the steps of each
-operation, and explains why a replica set never has two writable members.
+`InstanceRow.step` selects a method of `Planner`. docs/internals/databases.md lists the steps of
+each operation, and explains why a replica set never has two writable members.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ async def _type_with_history(db: Connection, service: Service, project_id: str, 
     base = await find_volume_type(db, project_id, name)
     history_s = service.settings.history_s
     private_name = f"database-{history_s}s-{base['id']}"
-    if await find_volume_type(db, private_name) is None:
+    if await volume_type_named(db, private_name) is None:
         body = {
             "name": private_name,
             "description": f"The type {base['name']} with history, for database instances.",

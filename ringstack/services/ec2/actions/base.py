@@ -110,7 +110,7 @@ class Action(NamedTuple):
         handler: Returns the result with boto3's member names. It raises `core.errors.Refused`
             with EC2's error code.
         parameters: The parameters that the handler honours, in the syntax of
-            `ringstack.services.ec2.protocol.request.reject_unsupported`. `DryRun` and `ClientToken` are implied.
+            `ec2.protocol.request.reject_unsupported`. `DryRun` and `ClientToken` are implied.
         prepare: Slow work that runs before the transaction, and adds its result to the parameters.
     """
 

@@ -1,7 +1,7 @@
 """Records: the facts about a project's resources that OpenStack cannot hold.
 
 A record is a JSON object under a resource's UUID. The keys `tags` and `placeholder_name` belong to
-`ringstack.services.ec2.mapping.tags`.
+`ec2.mapping.tags`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Removal of a cloud's load balancers and networks from this machine, after its agent has stopped.
 
-Run it with `python -m ringstack.services.load_balancer.agent.cleanup --data DIR`, instead of `networkd.agent.cleanup`.
+Run it with `python -m ringstack.services.load_balancer.agent.cleanup --data DIR`, instead of
+`networkd.agent.cleanup`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Entry point of a network agent that also runs load balancers.
 
-Run it with `python -m ringstack.services.load_balancer.agent.main --data DIR`, instead of `networkd.agent.main`.
+Run it with `python -m ringstack.services.load_balancer.agent.main --data DIR`, instead of
+`networkd.agent.main`.
 """
 
 from __future__ import annotations

@@ -76,7 +76,7 @@ class DesiredState(TypedDict):
         grant_ids: A value for some grants, by user and database. A change grants all rights again.
         root_password: None preserves the password.
         root_password_id: The equivalent of a user's `password_id`.
-        settings: Values that `ringstack.services.database.datastores` has validated.
+        settings: Values that `database.datastores` has validated.
         restart_count: A change restarts the engine.
         source_address: The IP address of a replica's primary, otherwise "".
         replication_password: A random secret that a primary shares only with its replicas.

@@ -49,7 +49,7 @@ INTERRUPTED_REASONS = (INTERRUPTED, "it was broken off")
 # The start of the reason for a failed check after which an update does not replace the resource.
 RECOVERABLE = "The resource has failed, but still has its data: "
 SIGNAL = "SIGNAL"  # The action of an event that records a signal.
-# The statuses of such an event for `SignalResource`. See `ringstack.services.orchestration.resources.creation_policy`.
+# The statuses of such an event for `SignalResource`. See `orchestration.resources.creation_policy`.
 SIGNAL_STATUSES = ("SUCCESS", "FAILURE")
 ADOPT = "ADOPT"  # Takes over existing resources.
 # Action of a stack that has only a change set, or of a resource not yet created or adopted.
@@ -70,7 +70,7 @@ NO_DEADLINE_S = 10 * 365 * 86_400
 POST_EVENTS, POST_METADATA = (
     "stack.post_events",
     "stack.post_metadata",
-)  # See `ringstack.services.orchestration.queue_jobs`.
+)  # See `orchestration.queue_jobs`.
 POST_DEADLINE_S = 86_400
 DEPTH_MAX = 5
 STACKS_MAX = 512  # Per project, excluding nested stacks.

@@ -170,7 +170,7 @@ class ResourceContext:
 
     @property
     def cloud(self) -> Cloud:
-        """The stack's project, for the functions of `ringstack.services.ec2.mapping`."""
+        """The stack's project, for the functions of `ec2.mapping`."""
         owner = self.stack["project_id"], self.stack["user_id"]
         region = self.service.region
         return Cloud(self.request, self.service, *owner, region, lambda _: self._has_admin_rights())

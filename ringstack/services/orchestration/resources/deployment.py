@@ -2,7 +2,7 @@
 
 The agent (`os-collect-config` with Heat's hooks) polls the server's URL for work and reports to the
 deployment's URL. Both URLs are on the metadata address and contain a secret, so guests need no
-credentials. See `ringstack.services.orchestration.resources.wait_conditions`.
+credentials. See `orchestration.resources.wait_conditions`.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ from core.json_types import JsonObject
 
 
 class StoredEnvironment(TypedDict, total=False):
-    """The JSON form of `ringstack.services.orchestration.template.environment.Environment`."""
+    """The JSON form of `template.environment.Environment`."""
 
     parameters: JsonObject
     parameter_defaults: JsonObject
@@ -19,7 +19,7 @@ class StoredEnvironment(TypedDict, total=False):
 
 
 class RestoreOrder(TypedDict, total=False):
-    """A plan for restoring a snapshot, or one resource's part of it; see `ringstack.services.orchestration.restore`."""
+    """A plan for restoring a snapshot, or one resource's part of it; see `restore`."""
 
     id: str
     mark: str
@@ -30,7 +30,7 @@ class RestoreOrder(TypedDict, total=False):
 
 
 class StoredDefinition(TypedDict, total=False):
-    """The JSON form of `ringstack.services.orchestration.template.definition.StackDefinition`, which explains the keys."""
+    """The JSON form of `template.definition.StackDefinition`, which explains the keys."""
 
     template: JsonObject
     environment: StoredEnvironment

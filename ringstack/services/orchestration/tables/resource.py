@@ -5,7 +5,7 @@
 - `revision` is the stack revision for which the resource was last reconciled.
 - `replaced` means that another resource has taken its name. It is deleted once nothing depends on
   it. A nested stack also sets `replaced` on resources that it dropped (see
-  `ringstack.services.orchestration.engine.retirement`).
+  `orchestration.engine.retirement`).
 - `type` is the type in the template, and `resolved_type` is its target in the resource registry.
 - `requires` names the resources that must be created before it and deleted after it.
 - `data` is private to the resource type.

@@ -1,7 +1,7 @@
 """Table of stack snapshots.
 
-Each row holds the stack's data at snapshot time (`ringstack.services.orchestration.abandon_adopt`), with references to the
-images and backups of its resources.
+Each row holds the stack's data at snapshot time (`orchestration.abandon_adopt`), with references to
+the images and backups of its resources.
 """
 
 from __future__ import annotations

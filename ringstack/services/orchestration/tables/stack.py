@@ -1,7 +1,7 @@
 """Table of stacks.
 
 - `action` and `status` have Heat's values. `revision` increases with each requested operation.
-- `definition` is the template with its environment and files (`ringstack.services.orchestration.template.definition`).
+- `definition` is the template with its environment and files (`orchestration.template.definition`).
   `previous_definition` is the definition before the last update, kept for rollback.
 - `started_us` is the start of the current or last operation.
 - `summary` holds fields that are read for many stacks together: the description, the imported

@@ -64,9 +64,7 @@ MEMBERS = "OS::members"  # Nested stack attribute: each member's attributes, by 
 REFERENCE = "OS::reference"  # Key in a member's attributes: its reference.
 # In a preview, marks a resource that may gain attributes after the update.
 MORE_ATTRIBUTES_LATER = "OS::later"
-CONSOLE_URLS = (
-    "console_urls"  # Server attribute. See `ringstack.services.orchestration.api.consoles`.
-)
+CONSOLE_URLS = "console_urls"  # Server attribute. See `orchestration.api.consoles`.
 COMPOSITE_TYPES = {  # Parameter types whose values a template can pass on in parts.
     "json": "json",
     **dict.fromkeys(("comma_delimited_list", "CommaDelimitedList"), "comma_delimited_list"),
@@ -102,7 +100,7 @@ class StackDefinition(msgspec.Struct, frozen=True):
     pause_s: float = 0
     # Values for `resource_facade`: settings of the parent resource that this stack implements.
     facade: dict[str, Any] = {}
-    # Restore order, kept until the stack is complete. See `ringstack.services.orchestration.restore`.
+    # Restore order, kept until the stack is complete. See `orchestration.restore`.
     restoring: RestoreOrder = {}
 
 
@@ -134,7 +132,7 @@ def build_definition(
     if body.get("template_url") and not new_template:
         new_template = files.pop(
             str(body["template_url"]), None
-        )  # Fetched by `ringstack.services.orchestration.sources`.
+        )  # Fetched by `orchestration.sources`.
     if not new_template and previous_definition is None:
         raise TemplateFault("No template specified", kind="HTTPBadRequest")
     if isinstance(new_template, str):

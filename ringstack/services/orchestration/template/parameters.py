@@ -234,7 +234,7 @@ def _check_constraint(
 ) -> None:
     """Raise TemplateFault if `value` violates the constraint.
 
-    `ringstack.services.orchestration.custom_constraints` checks `custom_constraint` separately.
+    `orchestration.custom_constraints` checks `custom_constraint` separately.
     """
     description = constraint.get("description")
     items = value if isinstance(value, list) else [value]

@@ -38,7 +38,7 @@ def has_unknown(value: Any) -> bool:
     return any(map(has_unknown, value)) if isinstance(value, list) else value is UNKNOWN
 
 
-# Takes an expression, its data and its template path. See `ringstack.services.orchestration.template.yaql_client`.
+# Takes an expression, its data and its template path. See `orchestration.template.yaql_client`.
 Evaluate = Callable[[str, Any, str], Any]
 
 

@@ -2,7 +2,7 @@
 
 The subprocess starts on demand and exits when idle. An expression could not be stopped in this
 process. Heat's limits count items and bytes but not time, and a thread cannot be interrupted inside
-a regular expression or an exponentiation. See `ringstack.services.orchestration.template.yaql_process`.
+a regular expression or an exponentiation. See `orchestration.template.yaql_process`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Subprocess that evaluates `yaql` expressions for `ringstack.services.orchestration.template.yaql_client`.
+"""Subprocess that evaluates `yaql` expressions for `orchestration.template.yaql_client`.
 
 Requests and responses are JSON lines. The program imports no Ringstack modules. Each expression
 runs in a forked child that cannot open files or start processes. The kernel kills the child when

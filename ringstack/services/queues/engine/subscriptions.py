@@ -1,6 +1,6 @@
 """Subscriptions, and the copies of messages that wait for delivery to them. Pure.
 
-Each subscription has a hidden queue, its outbox, which `ringstack.services.queues.delivery` drains. A Zaqar outbox
+Each subscription has a hidden queue, its outbox, which `queues.delivery` drains. A Zaqar outbox
 holds the posted payloads unchanged, so that the log stores one payload for all subscribers.
 """
 

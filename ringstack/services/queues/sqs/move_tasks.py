@@ -228,7 +228,7 @@ def _advance(transaction: Transaction, task: MoveTask) -> MoveTask:
 
 
 class MoveWorker:
-    """The `ringstack.services.queues.service.Worker` that runs the move tasks of each project."""
+    """The `queues.service.Worker` that runs the move tasks of each project."""
 
     def __init__(self) -> None:
         self._loops: dict[str, asyncio.Task[None]] = {}

@@ -2,7 +2,7 @@
 
 The key is the project's secret. A signature also covers the queue's creation time, so deleting the
 queue revokes its URLs. The signature ends with its encoded `core.auth.issuer.Issuer`, which the
-caller of `Grant.verify` passes to `ringstack.services.queues.zaqar.issuers`.
+caller of `Grant.verify` passes to `queues.zaqar.issuers`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Zaqar's operations on subscriptions. `ringstack.services.queues.delivery` sends the notifications. Pure.
+"""Zaqar's operations on subscriptions. `queues.delivery` sends the notifications. Pure.
 
 An HTTP subscription is active without confirmation, as with Zaqar's default settings. A `mailto:`
 subscription is stored, but can never be confirmed.

@@ -1,6 +1,6 @@
 """Parsing and validation of operation trees, given as nested lists or a string. Pure.
 
-An example is `(aggregate mean (metric cpu.util mean))`. `ringstack.services.telemetry.aggregates.operations` evaluates
+An example is `(aggregate mean (metric cpu.util mean))`. `telemetry.aggregates.operations` evaluates
 the validated tree.
 """
 

@@ -1,6 +1,6 @@
 """`/v1/resource_type`: resource types and their attributes.
 
-Changing a type needs no schema change; see `ringstack.services.telemetry.tables.metric`.
+Changing a type needs no schema change; see `telemetry.tables.metric`.
 """
 
 from __future__ import annotations

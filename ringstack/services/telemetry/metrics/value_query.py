@@ -1,4 +1,4 @@
-"""Validation of queries on measure values. `ringstack.services.telemetry.aggregates.predicate` evaluates the queries."""
+"""Validation of queries on measure values. `aggregates.predicate` evaluates the queries."""
 
 from __future__ import annotations
 

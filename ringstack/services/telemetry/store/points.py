@@ -1,7 +1,7 @@
-"""Implementation of `ringstack.services.telemetry.points.Points` on the ring.
+"""Implementation of `telemetry.points.Points` on the ring.
 
-See `ringstack.services.telemetry.contract` for the guarantees. Recent points are in memory and in a log, and older points
-are in blocks. Any number of processes may share one store.
+See `telemetry.contract` for the guarantees. Recent points are in memory and in a log, and older
+points are in blocks. Any number of processes may share one store.
 """
 
 from __future__ import annotations

@@ -28,7 +28,7 @@ _Junction = TypedDict("_Junction", {"and": "list[AlarmRule]", "or": "list[AlarmR
 class AlarmRule(_Junction, total=False):
     """The rule of an alarm, or a part of a composite rule.
 
-    The alarm type determines the keys: see `ringstack.services.telemetry.alarms.definition`.
+    The alarm type determines the keys: see `telemetry.alarms.definition`.
     """
 
     type: str  # Stored only for the threshold rules within a composite rule.

@@ -1,4 +1,4 @@
-"""Tables for metrics and their resources. Points are not stored in SQL: see `ringstack.services.telemetry.contract`."""
+"""Tables for metrics and their resources. Points are not in SQL: see `telemetry.contract`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ AttributeValues = dict[str, str | int | float | bool | None]  # A date is stored
 
 
 class AttributeSpec(TypedDict):
-    """The definition of one attribute of a resource type; see `ringstack.services.telemetry.metrics.attributes`."""
+    """The definition of one attribute of a resource type; see `telemetry.metrics.attributes`."""
 
     type: str
     required: bool
@@ -39,9 +39,7 @@ class ArchivePolicyRow(TypedDict):
 
     name: Annotated[Name, column(primary_key=True)]
     back_window: int
-    definition: list[
-        list[int | None]
-    ]  # See `ringstack.services.telemetry.metrics.archive_policy.Span`.
+    definition: list[list[int | None]]  # See `telemetry.metrics.archive_policy.Span`.
     aggregation_methods: list[str]
 
 

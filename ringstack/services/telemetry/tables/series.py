@@ -1,6 +1,6 @@
 """Table of the labelled series that clients write.
 
-Points are not stored in SQL: see `ringstack.services.telemetry.contract`.
+Points are not stored in SQL: see `telemetry.contract`.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ class UsageRow(TypedDict):
     """
 
     id: Id
-    kind: str  # See `ringstack.services.telemetry.accounting.billable_resources`.
+    kind: str  # See `telemetry.accounting.billable_resources`.
     resource_id: str
     name: Name
     project_id: str

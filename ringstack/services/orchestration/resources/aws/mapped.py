@@ -1,4 +1,4 @@
-"""Base class and lookups for the `AWS::EC2::*` types that call `ringstack.services.ec2.mapping`.
+"""Base class and lookups for the `AWS::EC2::*` types that call `ec2.mapping`.
 
 Earlier releases stored VPC settings, gateways and route tables only in the stack's rows. `fetch`
 copies them to EC2 records when a stack operation first uses such a resource.

@@ -416,7 +416,7 @@ class Server(RestResource):
     async def guest_document(self, db: Connection, context: ResourceContext) -> dict[str, Any]:
         """Return the metadata and deployments for the guest agent.
 
-        See `ringstack.services.orchestration.resources.deployment`.
+        See `orchestration.resources.deployment`.
         """
         table = software_deployments.TABLE
         conditions = (
