@@ -364,7 +364,3 @@ class SimCluster:
                 proxy.start()
         if self.primary is not None and not self.primary.up:
             self.primary.start()
-
-    def run_on(self, node: str, work: Callable[[], object]) -> object:
-        """Run a function in the context of a node."""
-        return self.loop.run_as(node, work)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from ringstack.services.load_balancer.fakehost import FakeHost
 from ringstack.services.load_balancer.service import Service
 from tests.dashboard.console_client import LoadedPage
+from tests.support.services.balancer_host import FakeHost
 from tests.support.services.console_harness import ConsoleHarness, ConsoleUser
 from tests.support.tls_certificates import self_signed
 

@@ -150,12 +150,6 @@ class VolumeState(msgspec.Struct, array_like=True, frozen=True):
             raise NotFound("NoSuchSnapshot", f"volume {self.id} has no snapshot {snapshot_id}")
         return snapshot_pin
 
-    def checkpoint_at(self, position: int) -> Checkpoint | None:
-        """Return the newest checkpoint at or before `position`, or None."""
-        candidates = [*self.checkpoints, *(pin.checkpoint for pin in self.pins)]
-        earlier = [checkpoint for checkpoint in candidates if checkpoint.position <= position]
-        return max(earlier, key=lambda checkpoint: checkpoint.position, default=None)
-
     def info(self) -> VolumeInfo:
         """Return the public description of the volume."""
         return VolumeInfo(

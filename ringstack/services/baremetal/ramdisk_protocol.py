@@ -21,12 +21,10 @@ from typing import Any, NamedTuple
 from core.errors import Refused
 
 WAIT = "wait\n"
-HEARTBEAT_INTERVAL_S = 15
 REPORT_MAX_BYTES = 256 << 10
 REASON_MAX = 1000
 DEVICES_MAX = 512
 MIB, GIB = 1 << 20, 1 << 30
-CONFIG_DRIVE_MAX_BYTES = 64 * MIB
 DEFAULT_ROOT_MIN_BYTES = 4 * GIB
 # The kernel and the initramfs are images of the service project with these disk formats and names.
 KERNEL_IMAGE, KERNEL_FORMAT = "baremetal-deploy-kernel", "aki"

@@ -20,9 +20,9 @@ from ringstack.services.key_manager.rules import POLICY as SECRET_POLICY
 from ringstack.services.key_manager.secret_api import SecretAPI
 from ringstack.services.key_manager.service import Service as SecretService
 from ringstack.services.load_balancer import app, rules
-from ringstack.services.load_balancer.fakehost import FakeHost
 from ringstack.services.load_balancer.migrations import SCHEMA
 from ringstack.services.load_balancer.service import Service
+from tests.support.services.balancer_host import FakeHost
 from tests.support.services.identity_harness import Reply, reply_of
 from tests.support.services.network_harness import Item, NetworkHarness
 

@@ -21,8 +21,8 @@ from ringstack.services.load_balancer import app as load_balancer_app
 from ringstack.services.load_balancer import migrations as load_balancer_migrations
 from ringstack.services.load_balancer import rules as load_balancer_rules
 from ringstack.services.load_balancer import service as load_balancer_service
-from ringstack.services.load_balancer.fakehost import FakeHost
 from ringstack.services.orchestration.resources.octavia import BASE
+from tests.support.services.balancer_host import FakeHost
 from tests.support.services.compute_harness import IMAGE
 from tests.support.services.orchestration_harness import (
     OrchestrationHarness,
