@@ -135,7 +135,7 @@ class Editor:
         links = {(row["id"], row["default_pool_id"]) for row in self.select(LISTENER)}
         links |= {(row["listener_id"], row["redirect_pool_id"]) for row in self.select(L7POLICY)}
         sizes = Counter(row["pool_id"] for row in self.select(MEMBER))
-        if sum(sizes[pool_id] for _, pool_id in links) > SERVERS_MAX:
+        if sum(sizes[pool_id] for _, pool_id in links if pool_id) > SERVERS_MAX:
             raise conflict(
                 f"A load balancer can have at most {SERVERS_MAX} members. A member counts once for "
                 "each listener that uses its pool."

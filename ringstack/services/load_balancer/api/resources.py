@@ -201,7 +201,7 @@ class Resources(Component[Service]):
     async def _delete(self, call: ApiRequest) -> None:
         async with self._database.write() as db:
             editor, row = await self._edit(db, call, self._kind)
-            has_children = editor.select(LISTENER) or editor.select(POOL)
+            has_children = any(editor.select(LISTENER)) or any(editor.select(POOL))
             if self._kind is BALANCER and has_children and not call.query.flag("cascade"):
                 raise invalid(f"Cannot delete Load Balancer {row['id']} with children")
             await editor.delete(self._kind, row)
