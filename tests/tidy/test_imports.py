@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import graphlib
 import importlib.util
+import re
 import sys
 import tomllib
 from pathlib import Path
@@ -32,6 +33,23 @@ def test_every_service_is_covered_by_the_static_checks() -> None:
     typed = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["mypy"]["packages"]
     packages = {entry.package.partition(".")[0] for entry in SERVICES}
     assert packages <= set(PACKAGES) & set(typed), "add the package to the lists in pyproject.toml"
+
+
+def test_every_service_names_its_public_modules() -> None:
+    tools = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]
+    (contract,) = (c for c in tools["importlinter"]["contracts"] if c["type"] == "public_modules")
+    listed = ("ringstack.apid", *(entry.partition(":")[0] for entry in contract["services"]))
+    assert [entry.name for entry in SERVICES if not entry.package.startswith(listed)] == []
+    assert re.findall(r" (?:db|tables)\b", " ".join(contract["services"])) == []
+
+
+def test_no_write_names_a_table_of_a_read_model() -> None:
+    for module in modules():
+        for imported in re.findall(r"read_model import (\([^)]*|.*)", module.text):
+            names = "|".join(re.findall(r"(\w+)(?:,|$)", imported))
+            write = r"\.(?:insert|upsert|update|delete)\w*\("
+            pattern = rf"(?:rows|sa){write}\s*(?:[\w.]+,\s*)?(?:{names})[,)]|\b(?:{names}){write}\)"
+            assert re.findall(pattern, module.text) == [], module.path
 
 
 def test_every_internal_import_resolves_to_a_file() -> None:
