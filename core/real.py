@@ -26,12 +26,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, TypeVar
 
-from core.disk_writer import (
-    STREAMING_BYTES_MIN,
-    Writer,
-    always,
-    write_all,
-)
+from core.disk_writer import STREAMING_BYTES_MIN, Writer, always, write_all
 from core.env import Buffer
 from core.errors import Refused
 from core.fair_lock import FairLock

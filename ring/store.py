@@ -27,14 +27,7 @@ from ring.device import Device
 from ring.draft import Draft, decode_draft, encode_draft
 from ring.epoch import Epoch
 from ring.file import decode_epoch, encode_epoch
-from ring.goal import (
-    Goal,
-    Throttle,
-    decode_goal,
-    decode_throttle,
-    encode_goal,
-    encode_throttle,
-)
+from ring.goal import Goal, Throttle, decode_goal, decode_throttle, encode_goal, encode_throttle
 from ring.history import Newest, epoch_number, epoch_numbers, file_name, newest
 from ring.local import devices_of
 

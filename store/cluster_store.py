@@ -45,12 +45,7 @@ from store.objects.decision import (
     PutMutation,
     RemoveVersionsMutation,
 )
-from store.objects.object_records import (
-    ObjectRecords,
-    no_object,
-    overflow_name_of,
-    register_of,
-)
+from store.objects.object_records import ObjectRecords, no_object, overflow_name_of, register_of
 from store.objects.object_update import update_metadata
 from store.objects.page_store import PageStore
 from store.objects.policy_transition import PolicyTransition

@@ -26,14 +26,7 @@ from core.auth.identity_wire import PrincipalName
 from core.aws import condition
 from core.aws.actions import ALL_ACTIONS, BUCKET, OBJECT, ROLE, matching_actions
 from core.aws.condition import Condition
-from core.aws.pattern import (
-    ONE,
-    Context,
-    Template,
-    can_extend_to_match,
-    matches,
-    parse_template,
-)
+from core.aws.pattern import ONE, Context, Template, can_extend_to_match, matches, parse_template
 from core.aws.principal import Principal, PrincipalIds, project_of
 from core.aws.statement import Principals, Statement
 from core.errors import Refused

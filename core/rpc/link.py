@@ -28,10 +28,7 @@ from core.errors import Bug, Corrupt
 from core.observability.trace import TRACE, TimedReply
 from core.rpc import frame as framing
 from core.rpc.frame import Frame
-from core.rpc.frame_protocol import (
-    BUFFER_BYTES,
-    FrameProtocol,
-)
+from core.rpc.frame_protocol import BUFFER_BYTES, FrameProtocol
 from core.rpc.mtls import Trust, peer_name
 
 log = logging.getLogger("ringstack.link")

@@ -22,12 +22,7 @@ from objectd.index import rows
 from objectd.index.rows import RegisterRow
 from objectd.log import record as records
 from objectd.reclaim import Done
-from objectd.rpc.admission import (
-    Sink,
-    allowed_below_floor,
-    reserve_bytes,
-    run_call,
-)
+from objectd.rpc.admission import Sink, allowed_below_floor, reserve_bytes, run_call
 from objectd.rpc.blobs import Spawn, status_of
 from objectd.rpc.register_replies import (
     RangeFence,

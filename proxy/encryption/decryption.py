@@ -8,21 +8,12 @@ import msgspec
 
 from core.errors import Corrupt, Refused
 from proxy.encryption import chunks
-from proxy.encryption.chunks import (
-    ChunkRead,
-)
-from proxy.encryption.envelope import (
-    CUSTOMER,
-    DataKey,
-    EncryptionEnvelope,
-    envelope_of,
-)
+from proxy.encryption.chunks import ChunkRead
+from proxy.encryption.envelope import CUSTOMER, DataKey, EncryptionEnvelope, envelope_of
 from proxy.encryption.key_wrapper import KeyWrapper
 from proxy.encryption.view import View
 from store.contract import Store
-from store.record import (
-    StoredObject,
-)
+from store.record import StoredObject
 
 
 async def to_plaintext(

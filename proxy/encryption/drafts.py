@@ -9,16 +9,8 @@ from core.env import Env
 from core.errors import Corrupt
 from proxy.encryption import envelope
 from proxy.encryption.chunks import ChunkSequence
-from proxy.encryption.envelope import (
-    EncryptionEnvelope,
-    Method,
-)
-from store.record import (
-    BodyDigest,
-    Draft,
-    ObjectRecord,
-    PartMark,
-)
+from proxy.encryption.envelope import EncryptionEnvelope, Method
+from store.record import BodyDigest, Draft, ObjectRecord, PartMark
 
 PART_NUMBER_BYTES = 2  # Size of the part number at the start of a part's salt.
 

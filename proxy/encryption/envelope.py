@@ -16,9 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from core.auth.key_wrap import (
-    DEFAULT_KEY_NAME,
-)
+from core.auth.key_wrap import DEFAULT_KEY_NAME
 from core.decoding import DECODE_ERRORS
 from core.errors import Corrupt
 from proxy.encryption.chunks import DATA_KEY_BYTES, Layout

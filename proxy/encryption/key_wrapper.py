@@ -12,17 +12,9 @@ from core.env import Env
 from core.errors import Refused
 from proxy.encryption import envelope
 from proxy.encryption.chunks import Layout
-from proxy.encryption.envelope import (
-    CUSTOMER,
-    KMS,
-    DataKey,
-    EncryptionEnvelope,
-    Method,
-)
+from proxy.encryption.envelope import CUSTOMER, KMS, DataKey, EncryptionEnvelope, Method
 from store.master_keys import KeyVersions, MasterKeys, NamedKeys, keys_of
-from store.record import (
-    ObjectName,
-)
+from store.record import ObjectName
 
 
 class KeyWrapper:

@@ -18,10 +18,7 @@ from core.env import Buffer, Env
 from core.errors import Refused
 from proxy.encryption import chunks, envelope
 from proxy.encryption.bucket_default import BucketEncryption, default_encryption_of
-from proxy.encryption.chunks import (
-    DATA_KEY_BYTES,
-    layout_of,
-)
+from proxy.encryption.chunks import DATA_KEY_BYTES, layout_of
 from proxy.encryption.decryption import decrypt_range, to_plaintext, with_ciphertext_size
 from proxy.encryption.drafts import (
     PART_NUMBER_BYTES,
@@ -45,15 +42,7 @@ from store.contract import Change, Check, Finish, LocalReader, Store
 from store.layer import StoreLayer
 from store.master_keys import MasterKeys, NamedKeys
 from store.objects.decision import source_changed, source_unchanged_check
-from store.record import (
-    PARTS,
-    UPLOADS,
-    BodyDigest,
-    Draft,
-    ObjectName,
-    ObjectRecord,
-    StoredObject,
-)
+from store.record import PARTS, UPLOADS, BodyDigest, Draft, ObjectName, ObjectRecord, StoredObject
 
 RESERVED_ACCOUNT_PREFIX = (
     "."  # Prefix of the internal accounts, which hold system records without bodies.

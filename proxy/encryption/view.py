@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from proxy.encryption.envelope import (
-    Method,
-)
-from store.record import (
-    StoredObject,
-)
+from proxy.encryption.envelope import Method
+from store.record import StoredObject
 
 
 class SseParameters(NamedTuple):

@@ -32,13 +32,7 @@ from proxy.swift.call import Call
 from proxy.swift.info import MANIFEST_BYTES_MAX
 from proxy.swift.protocol import condition, metadata, ranges
 from proxy.swift.protocol.accept import report_type
-from proxy.swift.protocol.errors import (
-    HTML,
-    SwiftError,
-    explanation,
-    status_line,
-    status_of,
-)
+from proxy.swift.protocol.errors import HTML, SwiftError, explanation, status_line, status_of
 from proxy.swift.protocol.names import check_object, quoted
 from proxy.swift.protocol.query import is_true
 from proxy.swift.protocol.timestamp import http_date, iso

@@ -44,16 +44,9 @@ from core.runtime import daemon
 from core.service.context import ServiceContext
 from core.sql.connection import DATABASE_AWAY
 from core.sql.database import Database
-from ringstack.apid import missed_deletions
+from ringstack.apid import database_watch, missed_deletions
 from ringstack.apid.check.messages import REQUIRED_SERVICE
 from ringstack.apid.control_plane import compose
-from ringstack.apid.database_watch import (
-    RECONNECT_S,
-    monitor_database,
-    probe,
-    record_downtime,
-    wait_for_database,
-)
 from ringstack.apid.job_metrics import JobMetrics
 from ringstack.apid.peers import Peers
 from ringstack.apid.schema_gate import wait_for_schemas, wait_if_database_is_lost
@@ -136,7 +129,7 @@ class Mounts:
         if problem := self.node_problem():
             return Response(503, [TEXT, ("Retry-After", "5")], problem.encode())
         if self._probe is None or self._probe.done():
-            self._probe = asyncio.create_task(probe(self._context.database))
+            self._probe = asyncio.create_task(database_watch.probe(self._context.database))
         if await asyncio.shield(self._probe) is None:
             return Response(200, [TEXT], b"OK")
         return Response(503, [TEXT, ("Retry-After", "5")], b"the database is unavailable")
@@ -194,7 +187,7 @@ async def open_services(context: ServiceContext, listener: socket.socket | None)
     env, database = context.env, context.database
     installation, config = context.installation, context.config
     if not database.sqlite:
-        await wait_for_database(database, config, listener)
+        await database_watch.wait_for_database(database, config, listener)
     await wait_if_database_is_lost(installation, database, listener)
     await wait_for_schemas(env, installation, database, listener)
     connect_storage(context)
@@ -210,7 +203,7 @@ async def open_services(context: ServiceContext, listener: socket.socket | None)
     apps = await compose(context, definitions)
     await missed_deletions.replay(installation, database, definitions_by_name)
     heartbeat_columns = (definition.heartbeat_column for definition in definitions)
-    await record_downtime(
+    await database_watch.record_downtime(
         database, env, [column for column in heartbeat_columns if column is not None]
     )
     return apps
@@ -232,7 +225,7 @@ async def start(
         daemon.report_waiting("the database, which failed during the start")
         await context.cleanup.aclose()
         await database.close()
-        await asyncio.sleep(RECONNECT_S)
+        await asyncio.sleep(database_watch.RECONNECT_S)
 
 
 async def serve(data: Path) -> None:
@@ -274,7 +267,7 @@ async def serve(data: Path) -> None:
         asyncio.ensure_future(background_loop())
         for background_loop in (
             lambda: keys.follow(identity_service.keyring),
-            lambda: monitor_database(database, env),
+            lambda: database_watch.monitor_database(database, env),
             job_metrics.refresh_forever,
             *context.loops,
         )

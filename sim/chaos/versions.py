@@ -16,13 +16,7 @@ from typing import NamedTuple
 
 from lxml import etree
 
-from ringstack.object_client.clients import (
-    XML_NAMESPACE,
-    Failed,
-    Response,
-    S3Client,
-    SwiftClient,
-)
+from ringstack.object_client.clients import XML_NAMESPACE, Failed, Response, S3Client, SwiftClient
 from sim import history as h
 from sim.chaos.workload import SIZES, TIMEOUT_S, Endpoints, log_in
 from sim.history import History, Operation

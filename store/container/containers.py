@@ -21,15 +21,7 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from core.env import Env
-from core.errors import (
-    Conflict,
-    Moved,
-    NotFound,
-    PreconditionFailed,
-    Refused,
-    Stale,
-    Unavailable,
-)
+from core.errors import Conflict, Moved, NotFound, PreconditionFailed, Refused, Stale, Unavailable
 from objectd import wire
 from ring.epoch import account_range_id
 from ring.policy import Policy

@@ -26,10 +26,7 @@ from store.concurrent import map_concurrently
 from store.container.containers import ContainerHandle, Containers
 from store.container.resumable import ResumableWrites
 from store.container.shard_listing import OnPassed
-from store.contract import (
-    Check,
-    Deleted,
-)
+from store.contract import Check, Deleted
 from store.deletion_clock import DeletionClock
 from store.history import versions
 from store.history.paged_history import PagedHistory
@@ -55,14 +52,7 @@ from store.objects.page_store import PageStore
 from store.objects.reaper import Reaper
 from store.objects.settled_read import read_settled
 from store.pending_changes import Kind
-from store.record import (
-    OBJECTS,
-    SPACES,
-    VERSIONS,
-    ObjectName,
-    ObjectRecord,
-    StoredObject,
-)
+from store.record import OBJECTS, SPACES, VERSIONS, ObjectName, ObjectRecord, StoredObject
 from store.register.mutation_attempt import Attempt
 from store.register.register_types import Decide, MutationResult, NewRecord, Register, StoredRecord
 from store.register.registers import Registers

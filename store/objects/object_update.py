@@ -9,9 +9,7 @@ import msgspec
 from core.env import Env
 from core.errors import NotFound
 from store import object_lock
-from store.contract import (
-    Change,
-)
+from store.contract import Change
 from store.history import versions
 from store.history.paged_history import PagedHistory
 from store.objects.decision import (
@@ -28,11 +26,7 @@ from store.objects.object_records import (
     overflow_name_of,
 )
 from store.pending_changes import Kind, ObjectChange, change_of
-from store.record import (
-    ObjectName,
-    ObjectRecord,
-    StoredObject,
-)
+from store.record import ObjectName, ObjectRecord, StoredObject
 from store.register.register_types import NewRecord, StoredRecord
 
 

@@ -13,18 +13,9 @@ from store.container.containers import ContainerHandle, Containers
 from store.container.shard_listing import object_page
 from store.history import version_order, versions
 from store.history.paged_history import PagedHistory
-from store.objects.object_records import (
-    ObjectRecords,
-    register_of,
-)
+from store.objects.object_records import ObjectRecords, register_of
 from store.objects.page_store import PageStore
-from store.record import (
-    ListQuery,
-    ObjectName,
-    VersionPage,
-    VersionRow,
-    VersionSummary,
-)
+from store.record import ListQuery, ObjectName, VersionPage, VersionRow, VersionSummary
 from store.register.ranges import ListedPage, ListedRow, Ranges
 from store.register.register_types import StoredRecord
 from store.register.registers import Registers

@@ -13,11 +13,7 @@ import pytest
 
 from ringstack.image_builder import image as guest_image
 from ringstack.machine import compute_prerequisites
-from tests.api.client_programs import (
-    ANSIBLE_OPENSTACK_VENV,
-    PROGRAMS,
-    TOOLS_DIR,
-)
+from tests.api.client_programs import ANSIBLE_OPENSTACK_VENV, PROGRAMS, TOOLS_DIR
 from tests.api.sdk_clients import client
 from tests.support import tool_install
 from tests.support.doc_page import run_page

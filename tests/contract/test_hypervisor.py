@@ -35,14 +35,7 @@ from computed.contract import (
 )
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from core.real import RealEnv
-from tests.contract.hypervisors import (
-    CAPACITY,
-    PORT,
-    SERVER,
-    TAP,
-    Exports,
-    libvirt_hypervisor,
-)
+from tests.contract.hypervisors import CAPACITY, PORT, SERVER, TAP, Exports, libvirt_hypervisor
 
 Body = Callable[[Hypervisor, Path], Awaitable[None]]
 

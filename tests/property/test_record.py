@@ -6,13 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from core.checksum import (
-    OLD_BLOCKS_BYTES,
-    SUM_BYTES,
-    block_sums,
-    blocks_around,
-    sums_match,
-)
+from core.checksum import OLD_BLOCKS_BYTES, SUM_BYTES, block_sums, blocks_around, sums_match
 from core.errors import Corrupt
 from core.limits import SUM_BLOCK_BYTES
 from objectd import wire

@@ -8,10 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.exactly_once_histories import (
-    BODY,
-    HISTORIES,
-)
+from tests.sim.exactly_once_histories import BODY, HISTORIES
 from tests.unit.store.cloud import on_cloud
 
 

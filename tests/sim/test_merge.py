@@ -13,16 +13,8 @@ from store.pending_changes import ChangeList, PendingChange
 from store.record import OBJECTS
 from store.register.register_types import NewRecord
 from store.split.splitter import Splitter
-from tests.sim.merge_histories import (
-    HISTORIES,
-    History,
-    ranges_of,
-)
-from tests.sim.split_histories import (
-    around,
-    fill,
-    merge,
-)
+from tests.sim.merge_histories import HISTORIES, History, ranges_of
+from tests.sim.split_histories import around, fill, merge
 from tests.unit.store.cloud import A, C, Cloud, object_name, on_cloud
 
 

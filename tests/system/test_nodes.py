@@ -15,13 +15,7 @@ from ringstack.cli.api_client import poll_until as appears
 from ringstack.cli.cluster.node import servers_on
 from sim.commands.check_plane import run_module
 from tests.support.running_cloud import RunningCloud
-from tests.system.nodes import (
-    free_ports,
-    join,
-    nodes,
-    run_failing_command,
-    wait_until,
-)
+from tests.system.nodes import free_ports, join, nodes, run_failing_command, wait_until
 from tests.system.swift import Swift
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

@@ -12,12 +12,8 @@ from core.errors import Corrupt
 from core.installation import Installation, Secrets, identity_url, local_url, object_url
 from ringstack.cli.credentials import credentials_of
 from ringstack.cli.options import credentials_option
+from ringstack.machine import certificate_bundle
 from ringstack.machine.certificate import is_served_directly, uses_self_signed_certificate
-from ringstack.machine.certificate_bundle import (
-    covers_identity_api,
-    refresh_bundle,
-    trusted_certificates,
-)
 from ringstack.machine.locate_data_dir import DATA_DIR_VARIABLE
 
 
@@ -29,10 +25,10 @@ def variables(installation: Installation, secrets: Secrets) -> dict[str, str]:
         del values["AWS_ENDPOINT_URL_CLOUDFORMATION"]
     if uses_self_signed_certificate(installation, config):
         is_direct = is_served_directly(config, config.public_url, config.api_port)
-        if is_direct and covers_identity_api(installation, config):
-            values["OS_CACERT"] = trusted_certificates(installation, config)
+        if is_direct and certificate_bundle.covers_identity_api(installation, config):
+            values["OS_CACERT"] = certificate_bundle.trusted_certificates(installation, config)
         if is_served_directly(config, config.public_object_url, config.object_port):
-            values["AWS_CA_BUNDLE"] = trusted_certificates(installation, config)
+            values["AWS_CA_BUNDLE"] = certificate_bundle.trusted_certificates(installation, config)
     return values
 
 
@@ -126,7 +122,7 @@ def scope_of_project(name: str) -> str:
 def _collect_certificates(installation: Installation) -> None:
     """Refresh the bundle of the nodes' certificates, and warn if it is incomplete."""
     try:
-        missing_nodes = refresh_bundle(installation, installation.config())
+        missing_nodes = certificate_bundle.refresh_bundle(installation, installation.config())
     except (OSError, Corrupt) as error:  # The files of a cloud that root runs belong to root.
         text = f"cannot collect the certificates of the other nodes ({error}): try sudo"
         click.echo(f"ringstack: {text}", err=True)

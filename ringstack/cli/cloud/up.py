@@ -21,11 +21,7 @@ import msgspec
 from core.auth import keyring
 from core.decoding import DECODE_ERRORS
 from core.errors import Conflict, RingstackError, Unavailable
-from core.installation import (
-    Installation,
-    identity_url,
-    object_url,
-)
+from core.installation import Installation, identity_url, object_url
 from core.real import RealEnv, make_directory
 from core.reserved_space import LOW_SPACE_BYTES
 from core.rpc.mtls import AUTHORITY_KEY, MEMBERSHIP_FILE

@@ -40,13 +40,8 @@ from ringstack.cli.cloud.up import option_values, print_ready, select_devices, s
 from ringstack.cli.cluster.drain import drain, undrain
 from ringstack.cli.cluster.inheritance import inherit_certificate, inheritance_warnings
 from ringstack.cli.options import data_option, json_option, without_option
-from ringstack.machine import packaged
+from ringstack.machine import init_data_dir, packaged
 from ringstack.machine.desired_config import initial_devices
-from ringstack.machine.init_data_dir import (
-    check_devices_unused,
-    check_never_ran,
-    device_paths,
-)
 from ringstack.machine.optional_services import record_disabled
 from ringstack.noded import controllers, wire
 from ringstack.noded.cluster_state import checkout
@@ -177,7 +172,7 @@ def join(
         raise Conflict(
             "Exists", f"a cloud already exists in {installation.data}: choose another --data"
         )
-    check_never_ran(installation)
+    init_data_dir.check_never_ran(installation)
     desired = resolve(installation, option_values(installation, options))
     desired.is_joining = True
     desired.change_services(without)
@@ -185,8 +180,8 @@ def join(
     config = msgspec.structs.replace(new_node_config(desired), ring_region=region)
     if config.cluster_listen is None:
         raise Refused("NoCluster", "a joining node needs an address: pass --cluster-listen")
-    paths = device_paths(installation, initial_devices(desired))
-    check_devices_unused(installation, paths)
+    paths = init_data_dir.device_paths(installation, initial_devices(desired))
+    init_data_dir.check_devices_unused(installation, paths)
     directories = (installation.identity, installation.ring, installation.keys.parent)
     new_directories = [directory for directory in directories if not directory.exists()]
     try:

@@ -29,18 +29,10 @@ from core.errors import Corrupt, Refused, RingstackError
 from core.installation import Installation
 from ringstack.apid.operate.processes import processes
 from ringstack.apid.services import runs_guests
+from ringstack.cli.cloud import up
 from ringstack.cli.cloud.apply_settings import apply_settings, resolve
 from ringstack.cli.cloud.console import link_to_console
 from ringstack.cli.cloud.env import local_variables
-from ringstack.cli.cloud.up import (
-    command_line_for,
-    format_summary,
-    option_values,
-    print_running,
-    start,
-    wait_in_foreground,
-    wait_until_settled,
-)
 from ringstack.cli.options import data_option
 from ringstack.machine import compute_prerequisites
 from ringstack.object_client.clients import Failed, Response, S3Client, SwiftClient
@@ -110,22 +102,22 @@ def demo(
         raise
     if remain and supervisor is not None:
         click.echo(f"Open the web console: {link_to_console(installation)}")
-        sys.exit(wait_in_foreground(supervisor))
+        sys.exit(up.wait_in_foreground(supervisor))
 
 
 def ensure_running(
     installation: Installation, ports: Mapping[str, int], *, detach: bool
 ) -> subprocess.Popen[bytes] | None:
     """Start the cloud if it is down, and return the supervisor if started here."""
-    wait_until_settled(installation)
-    desired = resolve(installation, option_values(installation, ports))
+    up.wait_until_settled(installation)
+    desired = resolve(installation, up.option_values(installation, ports))
     if installation.supervisor_pid() is not None:
-        print_running(desired)
+        up.print_running(desired)
         return None
     began = time.monotonic()
     apply_settings(desired)
-    supervisor = start(installation, detach=detach)
-    click.echo(format_summary(installation, f"ready in {time.monotonic() - began:.1f} s"))
+    supervisor = up.start(installation, detach=detach)
+    click.echo(up.format_summary(installation, f"ready in {time.monotonic() - began:.1f} s"))
     return supervisor
 
 
@@ -157,7 +149,7 @@ def run_guest_demo(installation: Installation, *, stay: bool) -> None:
     try:
         asyncio.run(run_server_demo(installation, Path("screen.png").absolute()))
     except RingstackError as error:
-        command = command_line_for(installation)
+        command = up.command_line_for(installation)
         click.echo(f"  failed: {error.message}\n  logs: {command('logs compute')}")
         if not stay:
             raise

@@ -22,12 +22,7 @@ from ringstack.cli.options import data_option, json_option
 from ringstack.noded import key_rotation
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
-from store.master_keys import (
-    CLUSTER_KEY_VERSIONS_MAX,
-    FileMasterKeys,
-    NamedKey,
-    StoredKeys,
-)
+from store.master_keys import CLUSTER_KEY_VERSIONS_MAX, FileMasterKeys, NamedKey, StoredKeys
 
 T = TypeVar("T")
 

@@ -51,9 +51,7 @@ from ringstack.machine.volume_attachment import (
     state_path,
     uri_of,
 )
-from ringstack.machine.volume_attachment import (
-    mounted_on as mounted,
-)
+from ringstack.machine.volume_attachment import mounted_on as mounted
 
 MICROVERSION = "volume 3.54"
 CREATE_TIMEOUT_S = 30.0

@@ -21,16 +21,7 @@ from core.node_ports import node_port
 from core.real import RealEnv
 from core.rpc.mtls import Trust
 from ringstack.noded import wire
-from ringstack.noded.database_cluster import configuration, packages, seat_files
-from ringstack.noded.database_cluster.layout import (
-    CLIENT,
-    CONTROLLER_COUNT,
-    MEMBER,
-    SUPERUSER,
-    Record,
-    controllers_of,
-    host_of,
-)
+from ringstack.noded.database_cluster import configuration, layout, packages, seat_files
 from ringstack.noded.database_cluster.local_member import LocalMember
 from ringstack.noded.database_cluster.messages import Configure, Enrollment
 from ringstack.noded.database_cluster.process import Child, kill_leftovers, stop_postgresql
@@ -108,11 +99,13 @@ class HaProxy(Program):
         record = read_record(self.installation) or await self._enroll()
         controllers = controller_members(record, self.trust.membership())
         self._inputs = record.cluster, controllers
-        self._unresolved = await unresolved_hosts(host_of(each.address) for each in controllers)
+        self._unresolved = await unresolved_hosts(
+            layout.host_of(each.address) for each in controllers
+        )
         # Anonymous files need no directory that the unprivileged user can enter.
         descriptors = authority, settings = os.memfd_create("ca"), os.memfd_create("settings")
         try:
-            os.write(authority, record.cluster.authorities[MEMBER].encode())
+            os.write(authority, record.cluster.authorities[layout.MEMBER].encode())
             text = configuration.haproxy_settings(
                 self.address, controllers, f"/proc/self/fd/{authority}"
             )
@@ -124,12 +117,12 @@ class HaProxy(Program):
             for descriptor in descriptors:
                 os.close(descriptor)
 
-    async def _enroll(self) -> Record:
+    async def _enroll(self) -> layout.Record:
         """Obtain the client certificate of a node that has just joined."""
         from ringstack.noded.database_cluster import certificates, steps
         from ringstack.noded.database_cluster.node_client import NodeClient
 
-        public_key = certificates.ensure_key(self.installation, CLIENT)
+        public_key = certificates.ensure_key(self.installation, layout.CLIENT)
         client, membership = NodeClient(RealEnv(), self.installation), self.trust.membership()
         names, reason = membership.controllers or (membership.keeper,), "no controller is listed"
         for member in filter(None, map(membership.member, names)):
@@ -140,9 +133,9 @@ class HaProxy(Program):
             except RingstackError as error:
                 reason = error.message
                 continue
-            step = Configure(enrollment.cluster, {CLIENT: enrollment.certificate})
+            step = Configure(enrollment.cluster, {layout.CLIENT: enrollment.certificate})
             steps.configure(self.installation, step)
-            return Record(enrollment.cluster)
+            return layout.Record(enrollment.cluster)
         raise Unavailable("NoCertificate", f"a certificate from a controller node ({reason})")
 
     def ports(self) -> dict[str, int]:
@@ -167,7 +160,7 @@ class HaProxy(Program):
 class SeatProgram(Program):
     """A program that only controller nodes run."""
 
-    record: Record
+    record: layout.Record
     site: configuration.Site
 
     async def prepare(self) -> None:
@@ -185,7 +178,7 @@ class SeatProgram(Program):
                 f"{name} {name}` on another controller node. If all controllers have lost "
                 "their files, run `ringstack backup restore --database-only`",
             )
-        host = host_of(self.address).strip("[]")
+        host = layout.host_of(self.address).strip("[]")
         addresses = await asyncio.to_thread(socket.getaddrinfo, host, 0, type=socket.SOCK_STREAM)
         # IPv4 comes first, as it does for HAProxy.
         bind_host = str(min(addresses, key=lambda entry: entry[0])[4][0])
@@ -222,7 +215,7 @@ class Etcd(SeatProgram):
                 member = LocalMember(self.installation)
                 state = await member.postgresql_state()
                 # With one standby, the new primary could not commit.
-                if state.role == PRIMARY and len(state.standbys) >= CONTROLLER_COUNT - 1:
+                if state.role == PRIMARY and len(state.standbys) >= layout.CONTROLLER_COUNT - 1:
                     log.info("moving the PostgreSQL primary to another node")
                     await member.switch_over(self.config.node)
             except (RingstackError, OSError) as error:
@@ -276,7 +269,7 @@ class Patroni(SeatProgram):
         if record is not None and record.seat is not None and record.seat.id == self.site.seat.id:
             self.site = self.site._replace(seat=record.seat)
         mappings = configuration.user_mappings(
-            controllers_of(self.record.cluster, membership),
+            layout.controllers_of(self.record.cluster, membership),
             [member.name for member in membership.members],
         )
         settings = configuration.patroni_settings(self.site, str(self._programs()), mappings)
@@ -300,7 +293,7 @@ class Patroni(SeatProgram):
         variables = {
             "PGHOST": host.strip("[]"),
             "PGPORT": port,
-            "PGUSER": SUPERUSER,
+            "PGUSER": layout.SUPERUSER,
             "PGSSLMODE": "verify-ca",
             "PGSSLROOTCERT": self.site.path(configuration.AUTHORITY),
             "PGSSLCERT": self.site.path(configuration.CERTIFICATE),

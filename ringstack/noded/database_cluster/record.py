@@ -19,16 +19,7 @@ from core.node_ports import node_port
 from core.real import make_directory, write_durably
 from core.rpc.membership import Member, Membership
 from core.rpc.mtls import Trust
-from ringstack.noded.database_cluster.layout import (
-    CLIENT,
-    DATABASE,
-    MEMBER,
-    ROLE,
-    Record,
-    controllers_of,
-    host_of,
-    loopback_host,
-)
+from ringstack.noded.database_cluster import layout
 
 MANAGED = "application_name=ringstack-managed"
 
@@ -63,18 +54,18 @@ def authority_key_path(installation: Installation, kind: str) -> Path:
     return ha_directory(installation) / f"{kind}-authority.key"
 
 
-def read_record(installation: Installation) -> Record | None:
+def read_record(installation: Installation) -> layout.Record | None:
     """Return the node's record, or None if it has none. Raises Corrupt for a damaged file."""
     path = record_path(installation)
     try:
-        return msgspec.json.decode(path.read_bytes(), type=Record)
+        return msgspec.json.decode(path.read_bytes(), type=layout.Record)
     except FileNotFoundError:
         return None
     except DECODE_ERRORS as error:
         raise Corrupt("BadFile", f"{path}: {error}: restore the file from a backup") from None
 
 
-def write_record(installation: Installation, record: Record) -> None:
+def write_record(installation: Installation, record: layout.Record) -> None:
     """Store the authorities' certificates and then the record durably. Raises OSError."""
     make_directory(ha_directory(installation))
     for kind, pem in record.cluster.authorities.items():
@@ -83,9 +74,9 @@ def write_record(installation: Installation, record: Record) -> None:
     write_durably(record_path(installation), document)
 
 
-def controller_members(record: Record, membership: Membership) -> list[Member]:
+def controller_members(record: layout.Record, membership: Membership) -> list[Member]:
     """Return the entries of the controller nodes in the membership list."""
-    members = map(membership.member, controllers_of(record.cluster, membership))
+    members = map(membership.member, layout.controllers_of(record.cluster, membership))
     return [member for member in members if member is not None]
 
 
@@ -97,7 +88,7 @@ def is_managed(url: str) -> bool:
 def managed_url(installation: Installation, cluster_listen: str) -> str:
     """Return the SQLAlchemy URL of the managed database, through the node's own HAProxy."""
     port = node_port(cluster_listen, node_ports.DATABASE_PROXY)
-    return _url(installation, [f"{loopback_host(cluster_listen)}:{port}"])
+    return _url(installation, [f"{layout.loopback_host(cluster_listen)}:{port}"])
 
 
 def reachable_url(installation: Installation) -> str:
@@ -113,7 +104,7 @@ def reachable_url(installation: Installation) -> str:
     addresses = [member.address for member in members]
     return _url(
         installation,
-        [f"{host_of(at)}:{node_port(at, node_ports.POSTGRESQL)}" for at in addresses],
+        [f"{layout.host_of(at)}:{node_port(at, node_ports.POSTGRESQL)}" for at in addresses],
     )
 
 
@@ -121,12 +112,12 @@ def _url(installation: Installation, servers: Sequence[str]) -> str:
     # asyncpg accepts the paths of certificates only inside a DSN.
     options = {
         "sslmode": "verify-ca",  # The authority signs only the certificates of controllers.
-        "sslrootcert": authority_path(installation, MEMBER),
-        "sslcert": certificate_path(installation, CLIENT),
-        "sslkey": key_path(installation, CLIENT),
+        "sslrootcert": authority_path(installation, layout.MEMBER),
+        "sslcert": certificate_path(installation, layout.CLIENT),
+        "sslkey": key_path(installation, layout.CLIENT),
         # A HAProxy that has just started can select a standby.
         "target_session_attrs": "primary",
     }
     query = urlencode(options, safe="/", quote_via=quote)
     dsn = f"postgresql://{','.join(servers)}?{MANAGED}&{query}"
-    return f"postgresql+asyncpg://{ROLE}@/{DATABASE}?dsn={quote(dsn, safe='/:?,')}"
+    return f"postgresql+asyncpg://{layout.ROLE}@/{layout.DATABASE}?dsn={quote(dsn, safe='/:?,')}"

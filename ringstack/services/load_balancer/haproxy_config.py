@@ -12,16 +12,7 @@ from ipaddress import ip_address
 from typing import TypeVar
 
 from networkd.plan import names, values
-from ringstack.services.load_balancer import l7_normalization
-from ringstack.services.load_balancer.contract import (
-    Balancer,
-    Listener,
-    Member,
-    Monitor,
-    Policy,
-    Pool,
-    Rule,
-)
+from ringstack.services.load_balancer import contract, l7_normalization
 from ringstack.services.load_balancer.l7_normalization import DECODED, RESOLVED
 
 T = TypeVar("T")
@@ -114,7 +105,7 @@ def _duration(milliseconds: int) -> str:
     return f"{min(milliseconds or TIMEOUT_MS_MAX, TIMEOUT_MS_MAX):d}ms"
 
 
-def render(balancer: Balancer, directory: str, threads: int = 1) -> dict[str, str]:
+def render(balancer: contract.Balancer, directory: str, threads: int = 1) -> dict[str, str]:
     """Return the configuration file and the certificate files for `directory`, by file name."""
     pools = {pool.id: pool for pool in balancer.pools}
     sections = [
@@ -149,7 +140,7 @@ def render(balancer: Balancer, directory: str, threads: int = 1) -> dict[str, st
     return files | {CONFIG: "".join("\n  ".join(lines) + "\n" for lines in sections)}
 
 
-def _tls_options(listener: Listener) -> Iterator[str]:
+def _tls_options(listener: contract.Listener) -> Iterator[str]:
     requested = listener.tls_versions or ("TLSv1.2", "TLSv1.3")
     versions = sorted(_choose(TLS_VERSIONS, version) for version in requested)
     ciphers = listener.tls_ciphers.split(":") if listener.tls_ciphers else []
@@ -169,7 +160,7 @@ def _tls_options(listener: Listener) -> Iterator[str]:
             yield f"{option} {word(separator.join(items))}"
 
 
-def _frontend(listener: Listener, backends: Mapping[str, str]) -> Iterator[str]:
+def _frontend(listener: contract.Listener, backends: Mapping[str, str]) -> Iterator[str]:
     mode, limit = _choose(LISTENER_MODES, listener.protocol), listener.connection_limit
     yield f"mode {mode}"
     yield f"maxconn {limit if 0 < limit < CONNECTIONS_MAX else CONNECTIONS_MAX:d}"
@@ -192,7 +183,7 @@ def _frontend(listener: Listener, backends: Mapping[str, str]) -> Iterator[str]:
         yield f"default_backend {backends[listener.default_pool_id]}"
 
 
-def _http_options(listener: Listener) -> Iterator[str]:
+def _http_options(listener: contract.Listener) -> Iterator[str]:
     # After a reload, closing an idle connection could race with the client's next request.
     yield "option idle-close-on-response"
     for header, is_enabled in sorted(listener.insert_headers.items()):
@@ -205,7 +196,7 @@ def _http_options(listener: Listener) -> Iterator[str]:
         yield f"http-after-response set-header Strict-Transport-Security {word(value)}"
 
 
-def _policies(policies: list[Policy], backends: Mapping[str, str]) -> Iterator[str]:
+def _policies(policies: list[contract.Policy], backends: Mapping[str, str]) -> Iterator[str]:
     """Yield the rules that apply the first matching policy.
 
     HAProxy runs all `http-request` rules before any `use_backend` rule, so a variable records the
@@ -248,7 +239,7 @@ def _policies(policies: list[Policy], backends: Mapping[str, str]) -> Iterator[s
     yield from routes
 
 
-def _matches(rule: Rule, reading: str) -> Iterator[str]:
+def _matches(rule: contract.Rule, reading: str) -> Iterator[str]:
     method, value = _choose(MATCHES, rule.compare_type), rule.value
     if rule.type == "FILE_TYPE" and method == "str":
         value = value.removeprefix(".") or value
@@ -262,7 +253,7 @@ def _matches(rule: Rule, reading: str) -> Iterator[str]:
         yield f"{fetch} -m {method} -- {word(value)}"  # After `--`, a pattern is never a flag.
 
 
-def _backend(listener: Listener, pool: Pool) -> Iterator[str]:
+def _backend(listener: contract.Listener, pool: contract.Pool) -> Iterator[str]:
     mode = "http" if pool.protocol == "HTTP" else LISTENER_MODES[listener.protocol]
     yield f"mode {mode}"
     yield f"balance {_choose(ALGORITHMS, pool.lb_algorithm)}"
@@ -292,7 +283,7 @@ def _backend(listener: Listener, pool: Pool) -> Iterator[str]:
         yield f"server {values.identifier(member.id)} {options} id {numbers[member.id]}"
 
 
-def _checks(monitor: Monitor) -> Iterator[str]:
+def _checks(monitor: contract.Monitor) -> Iterator[str]:
     yield f"timeout check {_duration(monitor.timeout * 1000)}"
     if monitor.type in {"HTTP", "HTTPS"}:
         codes = (monitor.expected_codes or "200").replace(" ", "")
@@ -312,7 +303,7 @@ def _checks(monitor: Monitor) -> Iterator[str]:
         raise ValueError(f"{monitor.type[:80]!r} is not a supported type of health monitor")
 
 
-def _server_options(pool: Pool, member: Member) -> Iterator[str]:
+def _server_options(pool: contract.Pool, member: contract.Member) -> Iterator[str]:
     yield f"{_endpoint(member.address, member.protocol_port)} weight {member.weight:d}"
     if member.backup:
         yield "backup"

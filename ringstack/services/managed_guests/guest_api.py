@@ -23,17 +23,8 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection, after_commit
 from imaged.read_model import image as image_table
-from ringstack.services.managed_guests import certificates
+from ringstack.services.managed_guests import certificates, contract
 from ringstack.services.managed_guests.agent_routes import token_digest
-from ringstack.services.managed_guests.contract import (
-    ENGINE_PROPERTY,
-    GATEWAY_ADDRESS,
-    VERSION_PROPERTY,
-    Guest,
-    GuestImage,
-    GuestRequest,
-    Ingress,
-)
 from ringstack.services.managed_guests.service import Service
 from ringstack.services.managed_guests.tables import GuestRow, guest
 
@@ -80,18 +71,18 @@ class GuestAPI:
             raise error_of(status, reply)
         return reply
 
-    async def images(self, db: Connection, engine: str) -> list[GuestImage]:
+    async def images(self, db: Connection, engine: str) -> list[contract.GuestImage]:
         """Return the service project's images for an engine, newest first."""
         table, owner = image_table, await service_project_id(db)
         query = sa.select(table).where(table.c.owner == owner, table.c.status == "active")
         return [
-            GuestImage(row["id"], engine, version, row["min_disk"], row["min_ram"])
+            contract.GuestImage(row["id"], engine, version, row["min_disk"], row["min_ram"])
             for row in await rows.fetch_all(db, query.order_by(table.c.created_us.desc()))
-            if row["properties"].get(ENGINE_PROPERTY) == engine
-            and (version := row["properties"].get(VERSION_PROPERTY))
+            if row["properties"].get(contract.ENGINE_PROPERTY) == engine
+            and (version := row["properties"].get(contract.VERSION_PROPERTY))
         ]
 
-    async def create(self, db: Connection, request: GuestRequest) -> Guest:
+    async def create(self, db: Connection, request: contract.GuestRequest) -> contract.Guest:
         """Create a guest with its security group, port and server."""
         service, engine = self._service, request.image.engine
         if all(image.id != request.image.id for image in await self.images(db, engine)):
@@ -109,7 +100,7 @@ class GuestAPI:
             "engine": engine,
             "token": token,
             "ca": authority["certificate"],
-            "gateway": f"https://{GATEWAY_ADDRESS}",
+            "gateway": f"https://{contract.GATEWAY_ADDRESS}",
             "volume_id": request.volume_id,
         }
         server_request = ServerRequest(
@@ -147,7 +138,7 @@ class GuestAPI:
         await rows.insert(db, guest, row)
         return (await self.get(db, [request.id]))[request.id]
 
-    async def get(self, db: Connection, guest_ids: Collection[str]) -> dict[str, Guest]:
+    async def get(self, db: Connection, guest_ids: Collection[str]) -> dict[str, contract.Guest]:
         """Return guests by ID. A deleted guest is absent once all its resources are gone."""
         guest_rows = await rows.filter_in(db, guest, "id", guest_ids) if guest_ids else []
         if not guest_rows:
@@ -177,7 +168,9 @@ class GuestAPI:
         after_commit(db, f"guest {guest_id}", wake)
         return generation
 
-    async def set_ingress(self, db: Connection, guest_id: str, rules: Sequence[Ingress]) -> None:
+    async def set_ingress(
+        self, db: Connection, guest_id: str, rules: Sequence[contract.Ingress]
+    ) -> None:
         """Replace the ingress rules of the guest's security group."""
         row = await _get_row(db, guest_id)
         await self._set_rules(db, row["group_id"], _ingress_rules(rules))
@@ -228,7 +221,9 @@ class GuestAPI:
             return False
         return True
 
-    async def _create_port(self, db: Connection, request: GuestRequest, groups: list[str]) -> str:
+    async def _create_port(
+        self, db: Connection, request: contract.GuestRequest, groups: list[str]
+    ) -> str:
         """Create a port on an IPv4 subnet with DHCP, which provides the route to the gateway."""
         ports = self._service.ports
         subnet_ids = (await ports.network(db, request.network_id)).subnet_ids
@@ -270,7 +265,7 @@ class GuestAPI:
             return peer["peer_group_id"]
         group_id = await self._create_group(db, f"guests-{engine}-{project_id}")
         rules: list[Rule] = [
-            ("egress", "IPv4", "tcp", 443, 443, f"{GATEWAY_ADDRESS}/32", None),
+            ("egress", "IPv4", "tcp", 443, 443, f"{contract.GATEWAY_ADDRESS}/32", None),
             ("egress", "IPv4", "tcp", None, None, None, group_id),
         ]
         await self._set_rules(db, group_id, rules)
@@ -296,7 +291,7 @@ class GuestAPI:
             await self.request(db, "POST", target, {"security_group_rules": missing})
 
 
-def _ingress_rules(ingress: Sequence[Ingress]) -> list[Rule]:
+def _ingress_rules(ingress: Sequence[contract.Ingress]) -> list[Rule]:
     rules: list[Rule] = []
     for entry in ingress:
         try:
@@ -319,7 +314,7 @@ async def _get_row(db: Connection, guest_id: str) -> GuestRow:
     return row
 
 
-def _to_guest(row: GuestRow, server: Server | None, addresses: list[str]) -> Guest:
+def _to_guest(row: GuestRow, server: Server | None, addresses: list[str]) -> contract.Guest:
     fields = {
         **row,
         "server_status": server.status if server else "DELETED",
@@ -330,4 +325,4 @@ def _to_guest(row: GuestRow, server: Server | None, addresses: list[str]) -> Gue
         "addresses": addresses,
         "observed": msgspec.json.decode(row["observed"]),
     }
-    return msgspec.convert(fields, Guest)
+    return msgspec.convert(fields, contract.Guest)

@@ -27,11 +27,7 @@ from ringstack.services.orchestration.api.snapshots import Snapshots
 from ringstack.services.orchestration.api.stacks import Stacks
 from ringstack.services.orchestration.api.template_info import TemplateInfo
 from ringstack.services.orchestration.api.view import with_masked_credentials
-from ringstack.services.orchestration.cloudformation.api import (
-    FORM_BYTES_MAX,
-    NAMESPACE,
-    CloudFormation,
-)
+from ringstack.services.orchestration.cloudformation import api
 from ringstack.services.orchestration.containers import Containers
 from ringstack.services.orchestration.fault import error_response
 from ringstack.services.orchestration.messaging import SHARED_FORMAT, DaemonClient, Messaging
@@ -116,7 +112,7 @@ def _query_authenticator(context: ServiceContext, by_token: Authenticate) -> Aut
         identity.now_us,
         lookup,
         scope=None,
-        form_bytes_max=FORM_BYTES_MAX,
+        form_bytes_max=api.FORM_BYTES_MAX,
         by_token=by_token,
     )
 
@@ -131,9 +127,9 @@ API = ApiDefinition(
 QUERY_API = ApiDefinition[Service](
     "/cloudformation",
     POLICY,
-    lambda service: CloudFormation(service).routes(),
+    lambda service: api.CloudFormation(service).routes(),
     [CatalogEntry("cloudformation", "heat-cfn")],
-    ApiConventions(partial(query_protocol.error_response, NAMESPACE)),
+    ApiConventions(partial(query_protocol.error_response, api.NAMESPACE)),
     authenticator=_query_authenticator,
 )
 DEFINITION = ServiceDefinition(open_service, [API, QUERY_API], SCHEMA, create_worker)

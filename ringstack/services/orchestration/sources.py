@@ -23,17 +23,13 @@ from ringstack.services.orchestration.containers import Caller, Owner, path_of
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.request_bodies import DefinitionBody
 from ringstack.services.orchestration.service import Service
+from ringstack.services.orchestration.template import hot
 from ringstack.services.orchestration.template.definition import (
     StackDefinition,
     build_definition,
     check_request,
 )
 from ringstack.services.orchestration.template.environment import is_template
-from ringstack.services.orchestration.template.hot import (
-    TEXT_BYTES_MAX,
-    ResourceDefinition,
-    load_document,
-)
 from ringstack.services.orchestration.template.languages import parse_template
 
 # Limits on the total downloads of one request.
@@ -55,8 +51,8 @@ async def fetch_text(service: Service, owner: Owner, url: str) -> str:
         async with asyncio.timeout(TIMEOUT_S), _fetcher(service.allow).open(url) as body:
             async for chunk in body.chunks:
                 content += chunk
-                if len(content) > TEXT_BYTES_MAX:
-                    raise Refused("TooLong", f"the file is larger than {TEXT_BYTES_MAX} bytes")
+                if len(content) > hot.TEXT_BYTES_MAX:
+                    raise Refused("TooLong", f"the file is larger than {hot.TEXT_BYTES_MAX} bytes")
         return content.decode()
     except (Refused, Unavailable) as error:
         reason = error.message
@@ -171,10 +167,10 @@ def _missing_urls(definition: StackDefinition) -> list[str]:
     return sorted(url for url in targets - definition.files.keys() if url.startswith(SCHEMES))
 
 
-def _resources(template: str | Mapping[str, Any]) -> Mapping[str, ResourceDefinition]:
+def _resources(template: str | Mapping[str, Any]) -> Mapping[str, hot.ResourceDefinition]:
     try:
         return parse_template(
-            load_document(template) if isinstance(template, str) else template
+            hot.load_document(template) if isinstance(template, str) else template
         ).resources
     except TemplateFault:  # The error is reported where the template is used.
         return {}

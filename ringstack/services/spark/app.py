@@ -11,12 +11,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from ringstack.services.managed_guests.guest_api import GuestAPI
 from ringstack.services.spark import roles, steps
-from ringstack.services.spark.api.routes import (
-    BODY_BYTES_MAX,
-    error_response,
-    quota_routes_of,
-    routes_of,
-)
+from ringstack.services.spark.api import routes
 from ringstack.services.spark.loop import run_forever
 from ringstack.services.spark.migrations import SCHEMA
 from ringstack.services.spark.rules import POLICY
@@ -58,7 +53,7 @@ def authenticator_of(identity: IdentityAPI, by_token: Authenticate) -> Authentic
         identity.now_us,
         identity.key_lookup(iam=False),
         scope="emr-serverless",
-        form_bytes_max=BODY_BYTES_MAX,
+        form_bytes_max=routes.BODY_BYTES_MAX,
         by_token=by_token,
         is_rest=True,
     )
@@ -72,14 +67,14 @@ async def _disable_blocker(db: Connection) -> str | None:
 API = ApiDefinition(
     "/emr-serverless",
     POLICY,
-    routes_of,
+    routes.routes_of,
     [CatalogEntry("data-processing", "emr-serverless")],
-    conventions=ApiConventions(error_response),
+    conventions=ApiConventions(routes.error_response),
     authenticator=lambda context, by_token: authenticator_of(
         context.require(IdentityAPI), by_token
     ),
 )
-QUOTA_API = ApiDefinition("/data-processing", POLICY, quota_routes_of)
+QUOTA_API = ApiDefinition("/data-processing", POLICY, routes.quota_routes_of)
 DEFINITION = ServiceDefinition(
     open_service, [API, QUOTA_API], SCHEMA, loops=[run_forever], disable_blocker=_disable_blocker
 )

@@ -12,18 +12,10 @@ from core.aws.principal import ACCOUNT_PREFIX
 from core.errors import Refused, Unavailable
 from core.sql import rows
 from core.sql.database import Connection
-from ringstack.services.spark import capacity
+from ringstack.services.spark import capacity, tables
 from ringstack.services.spark.decisions import Facts, Step, decide, failure
 from ringstack.services.spark.service import Service
 from ringstack.services.spark.steps import Transaction
-from ringstack.services.spark.tables import (
-    QUOTA,
-    RunRow,
-    application,
-    held_sizes,
-    job_run,
-    size_of,
-)
 from store import upload_journal
 
 log = logging.getLogger("ringstack.spark")
@@ -64,7 +56,7 @@ async def _commit(service: Service, earlier: Facts, decided: Step, step: Step) -
             await Transaction(service, db, facts, step).apply()
 
 
-async def _prepare_store(service: Service, run: RunRow, step: Step) -> bool:
+async def _prepare_store(service: Service, run: tables.RunRow, step: Step) -> bool:
     """Do the idempotent work in the object store that precedes a step; False if some remains."""
     if (store := service.store) is None or service.abort_uploads is None:
         return True
@@ -85,7 +77,7 @@ async def _prepare_store(service: Service, run: RunRow, step: Step) -> bool:
 async def _read_facts(
     service: Service, db: Connection, run_id: str, watched_since_us: int
 ) -> Facts | None:
-    run = await rows.by_id(db, job_run, run_id)
+    run = await rows.by_id(db, tables.job_run, run_id)
     if run is None:
         return None
     guest_ids = [server["guest_id"] for server in run["plan"]["servers"][: run["launched_count"]]]
@@ -94,9 +86,9 @@ async def _read_facts(
     return Facts(run, guests, obstacle, service.now_us(), watched_since_us)
 
 
-async def _obstacle(db: Connection, run: RunRow) -> str:
+async def _obstacle(db: Connection, run: tables.RunRow) -> str:
     """Return the reason why a queued run cannot start now, or ""."""
-    columns = job_run.c
+    columns = tables.job_run.c
     is_sibling = columns.application_id == run["application_id"]
     queue = sa.select(columns.id).where(
         is_sibling, columns.phase == "queued", columns.outcome == ""
@@ -104,15 +96,15 @@ async def _obstacle(db: Connection, run: RunRow) -> str:
     first = await rows.fetch_values(db, queue.order_by(columns.created_us, columns.id).limit(1))
     if first != [run["id"]]:
         return "Waiting for earlier job runs of the application."
-    parent = await rows.by_id(db, application, run["application_id"])
+    parent = await rows.by_id(db, tables.application, run["application_id"])
     assert parent is not None, "the runs of a deleted application have an outcome"
-    started = await held_sizes(db, is_sibling)
+    started = await tables.held_sizes(db, is_sibling)
     if len(started) >= capacity.scheduler_setting(parent["settings"], "maxConcurrentRuns"):
         return "Waiting because of the application's maxConcurrentRuns."
-    if exceeded := capacity.exceeded_capacity(parent["settings"], size_of(run, *started)):
+    if exceeded := capacity.exceeded_capacity(parent["settings"], tables.size_of(run, *started)):
         return f"Waiting because of {exceeded}."
     try:
-        await QUOTA.check(db, run["project_id"], size_of(run))
+        await tables.QUOTA.check(db, run["project_id"], tables.size_of(run))
     except Fault as fault:
         return f"Waiting because of the project's quota. {fault.message}"
     return ""

@@ -13,23 +13,9 @@ from core.errors import NotFound
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
-from ringstack.services.managed_guests.agent.spark_state import (
-    PORT_MAX,
-    PORT_MIN,
-    Role,
-    SparkDesired,
-)
+from ringstack.services.managed_guests.agent import spark_state
 from ringstack.services.managed_guests.contract import GuestImage, GuestRequest, Ingress
-from ringstack.services.spark import capacity, roles
-from ringstack.services.spark.decisions import (
-    RELEASE_US,
-    START_US,
-    STOP_US,
-    Action,
-    Facts,
-    Step,
-    output_of,
-)
+from ringstack.services.spark import capacity, decisions, roles
 from ringstack.services.spark.service import Service
 from ringstack.services.spark.tables import RunRow, application, job_run
 
@@ -49,7 +35,7 @@ async def cancel(db: Connection, run: RunRow, details: str, now_us: int) -> None
             "state": "CANCELLING",
             "outcome": "CANCELLED",
             "details": details,
-            "deadline_us": now_us + STOP_US,
+            "deadline_us": now_us + decisions.STOP_US,
             "updated_us": now_us,
         }
         await rows.update(db, job_run, run["id"], changes)
@@ -61,8 +47,8 @@ class Transaction:
 
     service: Service
     db: Connection
-    facts: Facts
-    step: Step
+    facts: decisions.Facts
+    step: decisions.Step
 
     @property
     def run(self) -> RunRow:
@@ -71,7 +57,7 @@ class Transaction:
 
     async def apply(self) -> None:
         """Perform the step."""
-        handlers: dict[Action, Callable[[], Awaitable[None]]] = {
+        handlers: dict[decisions.Action, Callable[[], Awaitable[None]]] = {
             "wait": self.wait,
             "admit": self.admit,
             "launch": self.launch,
@@ -105,7 +91,7 @@ class Transaction:
                 "details": "",
                 "network_id": network_id,
                 "started_us": now_us,
-                "deadline_us": now_us + START_US,
+                "deadline_us": now_us + decisions.START_US,
                 "renew_us": now_us + roles.RENEW_AFTER_US,
             }
         )
@@ -122,7 +108,9 @@ class Transaction:
             flavor_id=servers[number]["flavor_id"],
             network_id=run["network_id"],
             desired=dict(self._desired(number, self._master_address())),
-            ingress=[Ingress(CIDR, PORT_MIN, PORT_MAX)] if len(servers) > 1 else [],
+            ingress=[Ingress(CIDR, spark_state.PORT_MIN, spark_state.PORT_MAX)]
+            if len(servers) > 1
+            else [],
         )
         guest = await self.service.guests.create(self.db, request)
         if number == 0 and len(servers) > 1:
@@ -143,7 +131,7 @@ class Transaction:
         """Record the run's outcome."""
         outcome, details = self.step.outcome, self.step.details
         state = "CANCELLING" if outcome == "CANCELLED" else self.run["state"]
-        deadline_us = self.facts.now_us + STOP_US
+        deadline_us = self.facts.now_us + decisions.STOP_US
         await self._update(
             {"state": state, "outcome": outcome, "details": details, "deadline_us": deadline_us}
         )
@@ -163,10 +151,10 @@ class Transaction:
         await self._update(
             {
                 "phase": "releasing",
-                "output": output_of(guests.get(run["plan"]["servers"][0]["guest_id"])),
+                "output": decisions.output_of(guests.get(run["plan"]["servers"][0]["guest_id"])),
                 "secret": b"",
                 "released_us": now_us,
-                "deadline_us": now_us + RELEASE_US,
+                "deadline_us": now_us + decisions.RELEASE_US,
             }
         )
 
@@ -210,10 +198,10 @@ class Transaction:
         master = self.facts.guests.get(servers[0]["guest_id"]) if len(servers) > 1 else None
         return master.addresses[0] if master and master.addresses else ""
 
-    def _desired(self, number: int, master_address: str) -> SparkDesired:
+    def _desired(self, number: int, master_address: str) -> spark_state.SparkDesired:
         run, plan = self.run, self.run["plan"]
         submit, worker_count = run["settings"]["jobDriver"]["sparkSubmit"], len(plan["servers"]) - 1
-        driver_role: Role = "master" if worker_count else "single"
+        driver_role: spark_state.Role = "master" if worker_count else "single"
         return {
             "role": "worker" if number else driver_role,
             "master_address": master_address,

@@ -13,10 +13,7 @@ from ringstack.services.telemetry.accounting.record import UsageRecorder
 from ringstack.services.telemetry.alarms import app as alarms
 from ringstack.services.telemetry.alarms import events
 from ringstack.services.telemetry.alarms.evaluator import Evaluator
-from ringstack.services.telemetry.collection.object_usage import (
-    get_account_usage,
-    list_bucket_names,
-)
+from ringstack.services.telemetry.collection import object_usage
 from ringstack.services.telemetry.collection.pollsters import Pollsters
 from ringstack.services.telemetry.collection.queue_depths import read_queue_depths
 from ringstack.services.telemetry.collection.requests import RequestCounter
@@ -52,8 +49,8 @@ async def open_service(context: ServiceContext) -> Service:
         roles_of,
         is_owner_active,
         policy_dir=context.installation.policy,
-        account_of=None if store is None else partial(get_account_usage, store),
-        buckets_of=None if store is None else partial(list_bucket_names, store),
+        account_of=None if store is None else partial(object_usage.get_account_usage, store),
+        buckets_of=None if store is None else partial(object_usage.list_bucket_names, store),
         queue_depths_of=(
             None if store is None or queues is None else partial(read_queue_depths, store, queues)
         ),

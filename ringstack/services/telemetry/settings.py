@@ -20,13 +20,7 @@ from core.errors import Refused
 from core.http.ssrf import Network
 from core.telemetry.batches import Settings as HostSettings
 from ringstack.services.telemetry import yaml_lines
-from ringstack.services.telemetry.collection.meters import (
-    LEVELS,
-    SERVER_METERS,
-    TRAFFIC,
-    UNITS,
-    names_of,
-)
+from ringstack.services.telemetry.collection import meters
 from ringstack.services.telemetry.metrics import archive_policy
 from ringstack.services.telemetry.metrics.fault import InputFault, invalid_value
 from ringstack.services.telemetry.metrics.times import SECOND_NS
@@ -116,7 +110,7 @@ def _seconds(value: Any, path: ValuePath = ()) -> int:
 
 
 def _meters_of(group: Mapping[str, Mapping[str, str]]) -> Check:
-    meter_names = names_of(group)
+    meter_names = meters.names_of(group)
 
     def name(value: Any, item_path: ValuePath) -> str:
         if value not in meter_names:
@@ -159,7 +153,7 @@ def _policy(value: Any, path: ValuePath = ()) -> ArchivePolicyRow:
 
 
 def _meter(value: Any, path: ValuePath) -> str:
-    if value not in UNITS:
+    if value not in meters.UNITS:
         raise InputFault(f"unknown meter {str(value)[:80]!r}", path)
     return str(value)
 
@@ -173,11 +167,11 @@ def _network(value: Any, path: ValuePath) -> Network:
 
 FILE_SCHEMA = fields(
     {
-        "servers": fields({"interval": _interval, "meters": _meters_of(SERVER_METERS)}),
-        "levels": fields({"interval": _interval, "meters": _meters_of(LEVELS)}),
-        "traffic": fields({"meters": _meters_of(TRAFFIC)}),
+        "servers": fields({"interval": _interval, "meters": _meters_of(meters.SERVER_METERS)}),
+        "levels": fields({"interval": _interval, "meters": _meters_of(meters.LEVELS)}),
+        "traffic": fields({"meters": _meters_of(meters.TRAFFIC)}),
         "archive_policy": _policy,
-        "other_policies": mapping(_meter, text(255, 1), len(UNITS)),
+        "other_policies": mapping(_meter, text(255, 1), len(meters.UNITS)),
         "batches": fields({"timespan": _seconds}),
         "usage": fields({"timespan": _seconds}),
         "webhooks": fields({"allow": list_of(_network), "ports": list_of(integer(1, 65_535))}),

@@ -20,13 +20,7 @@ from ringstack.machine import compute_prerequisites
 from tests.support import tool_install
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
 from tests.system.cloud_files import credentials
-from tests.system.guests import (
-    boot,
-    host_is_up,
-    private_key,
-    run_in_guest,
-    wait_until,
-)
+from tests.system.guests import boot, host_is_up, private_key, run_in_guest, wait_until
 
 pytestmark = [
     pytest.mark.slow,

@@ -12,13 +12,7 @@ import pytest
 from core.aws.principal import canonical_id
 from proxy.large_objects import Segment, encode_manifest
 from store.record import Draft, ObjectName
-from tests.unit.proxy.callers import (
-    CALLERS,
-    NUMBERS,
-    OWNER_ACCOUNT,
-    create_store,
-    policy,
-)
+from tests.unit.proxy.callers import CALLERS, NUMBERS, OWNER_ACCOUNT, create_store, policy
 
 PUBLIC = {"swift:read": ".r:*,.rlistings"}
 BLOCK = {"s3:public-access-block": "0101"}

@@ -14,12 +14,6 @@ from core.http.message import Response
 from ringstack.dashboard.form_values import is_number
 from ringstack.dashboard.pages.compute import stack_parameters
 from ringstack.dashboard.pages.compute.stack_choices import add_resource_choices
-from ringstack.dashboard.pages.compute.stack_parameters import (
-    MASK,
-    PLAIN_PREFIX,
-    SECRET_PREFIX,
-    Parameter,
-)
 from ringstack.dashboard.pages.compute.stack_source import (
     Source,
     digest,
@@ -60,7 +54,7 @@ class StackForm:
         self.source = Source(uploaded or self._pasted or template, files)
         self._files: dict[str, str] = {}  # The uploaded files by path, set by `validate`.
         self.validation: dict[str, Any] | None = None
-        self.parameters: list[Parameter] = []
+        self.parameters: list[stack_parameters.Parameter] = []
         self.name = context.field("name")
         self.timeout, self.rollback = context.field("timeout"), bool(context.field("rollback"))
         if stored is not None and "timeout" not in self._fields:
@@ -81,7 +75,9 @@ class StackForm:
             body["environment"] = {
                 "resource_registry": environment["resource_registry"],
                 "parameter_defaults": {
-                    name: value for name, value in defaults.items() if value != MASK
+                    name: value
+                    for name, value in defaults.items()
+                    if value != stack_parameters.MASK
                 },
             }
         validation = await call_api(self._context, "POST", "/validate", body)
@@ -129,7 +125,7 @@ class StackForm:
         An empty field would silently restore the default or the stored value.
         """
         form = self._context.form
-        return {name for name in form if name.startswith(SECRET_PREFIX)} | {
+        return {name for name in form if name.startswith(stack_parameters.SECRET_PREFIX)} | {
             *form.get("reenter", [])
         }
 
@@ -176,7 +172,7 @@ class StackForm:
             "carried_fields": [
                 (name, value)
                 for name, values in sorted(self._fields.items())
-                if name.startswith(PLAIN_PREFIX)
+                if name.startswith(stack_parameters.PLAIN_PREFIX)
                 for value in values or [""]
             ],
             "timeout_max": TIMEOUT_MINUTES_MAX,

@@ -9,13 +9,7 @@ from urllib.parse import quote, urlencode
 from core.errors import NotFound, Refused, RingstackError
 from core.http.message import Response
 from ringstack.dashboard import login
-from ringstack.dashboard.pages.identity.client import (
-    IdentityClient,
-    identity_client,
-    is_forbidden,
-    login_details,
-    new_password,
-)
+from ringstack.dashboard.pages.identity import client
 from ringstack.dashboard.render import show
 from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each
 
@@ -75,7 +69,7 @@ async def project_members(
     Users without permission to list role assignments see only their own roles.
     """
     session = context.session
-    identity = await identity_client(context)
+    identity = await client.identity_client(context)
     project = {"id": session.project_id, "name": session.project_name}
     if context.path_params.get("project", session.project_id) != session.project_id:
         name = quote(context.path_params["project"], safe="")
@@ -87,7 +81,7 @@ async def project_members(
         grants = grants_of(listed["role_assignments"])
         roles = roles_of((await identity.request("GET", "/roles"))["roles"])
     except Refused as error:
-        if not is_forbidden(error):
+        if not client.is_forbidden(error):
             raise
         can_list = False
     offset_param = context.query.get("from", "")
@@ -119,7 +113,7 @@ async def add(context: PageRequest) -> Response:
 
     An unknown user is created, and the password is shown once.
     """
-    identity = await identity_client(context)
+    identity = await client.identity_client(context)
     project_id = context.path_params.get("project", context.session.project_id)
     new_login = None
     try:
@@ -148,7 +142,7 @@ async def add(context: PageRequest) -> Response:
 
 
 async def _add_user(
-    identity: IdentityClient, project: dict[str, Any], role: str
+    identity: client.IdentityClient, project: dict[str, Any], role: str
 ) -> dict[str, str] | None:
     """Grant a role to a user, creating the user if necessary.
 
@@ -160,7 +154,7 @@ async def _add_user(
     try:
         assignee_id = await _find_id(identity, "user", name, domain_id)
     except NotFound:
-        password = context.field("password") or new_password(context)
+        password = context.field("password") or client.new_password(context)
         user_spec = {
             "name": name,
             "domain_id": domain_id,
@@ -173,7 +167,7 @@ async def _add_user(
         except RingstackError:
             await identity.request("DELETE", f"/users/{user['id']}")
             raise
-        return login_details(context, user, password)
+        return client.login_details(context, user, password)
     if context.field("password"):
         message = f"User {name} already exists. Leave the password field empty."
         raise Refused("HasAccount", message)
@@ -181,7 +175,9 @@ async def _add_user(
     return None
 
 
-async def _find_id(identity: IdentityClient, kind: str, name: str, domain_id: str = "") -> str:
+async def _find_id(
+    identity: client.IdentityClient, kind: str, name: str, domain_id: str = ""
+) -> str:
     """Return the ID of a user, group or role by name, or raise NotFound."""
     filters = {"name": name, "domain_id": domain_id} if domain_id else {"name": name}
     matches = (await identity.request("GET", f"/{kind}s?{urlencode(filters)}"))[f"{kind}s"]
@@ -191,7 +187,7 @@ async def _find_id(identity: IdentityClient, kind: str, name: str, domain_id: st
 
 
 async def _grant(
-    identity: IdentityClient, project_id: str, kind: str, assignee_id: str, role: str
+    identity: client.IdentityClient, project_id: str, kind: str, assignee_id: str, role: str
 ) -> None:
     await identity.request("PUT", f"/projects/{project_id}/{kind}s/{assignee_id}/roles/{role}")
 
@@ -201,6 +197,6 @@ async def revoke_roles(context: PageRequest) -> Response:
     selected = context.form.get("grant", [])
     if not all(GRANT_PATH.fullmatch(grant_path) for grant_path in selected):
         raise Refused("BadGrant", "Only project and domain roles can be removed here.")
-    identity = await identity_client(context)
+    identity = await client.identity_client(context)
     await delete_each(selected, lambda grant_path: identity.request("DELETE", f"/{grant_path}"))
     return login.redirect(login.safe_redirect_target(context.field("back")))

@@ -9,16 +9,10 @@ from urllib.parse import quote, urlencode
 
 from core.errors import Refused, RingstackError
 from core.http.message import Response
-from ringstack.dashboard import login
+from ringstack.dashboard import login, request_context
 from ringstack.dashboard.pages.identity.client import SERVICE, identity_client, is_forbidden
 from ringstack.dashboard.pages.identity.project_members import ROWS_MAX, members_url
 from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import (
-    PREFIX,
-    PageRequest,
-    account_quota_bytes,
-    raise_for_status,
-)
 
 NEARLY_FULL = 0.8
 GB = 1_000_000_000
@@ -157,21 +151,23 @@ def _paths(project_id: str, session_project_id: str) -> dict[str, tuple[str, str
     }
 
 
-async def _limits(context: PageRequest, project_id: str, service: str) -> list[Limit] | str:
+async def _limits(
+    context: request_context.PageRequest, project_id: str, service: str
+) -> list[Limit] | str:
     """Return one service's quotas, or its error message so that others still show."""
     try:
         if service == "Objects":
             headers = (await context.objects("HEAD", account=f"AUTH_{project_id}")).headers
             quotas: Mapping[str, Any] = {
                 "bytes": {
-                    "limit": account_quota_bytes(headers),
+                    "limit": request_context.account_quota_bytes(headers),
                     "used": int(headers.get("x-account-bytes-used", 0)),
                 }
             }
         else:
             path, _, name = _paths(project_id, context.session.project_id)[service]
             reply = await context.call_api("GET", path)
-            body = raise_for_status(f"The {service.lower()} service", reply).body
+            body = request_context.raise_for_status(f"The {service.lower()} service", reply).body
             quotas = body[name]
             if service == "Databases":
                 quotas = {entry["resource"]: entry for entry in body[name]}
@@ -193,7 +189,7 @@ async def _limits(context: PageRequest, project_id: str, service: str) -> list[L
 
 
 async def _set_limits(
-    context: PageRequest, project_id: str, service: str, new_limits: dict[str, int]
+    context: request_context.PageRequest, project_id: str, service: str, new_limits: dict[str, int]
 ) -> None:
     if service == "Objects":
         # An empty value removes a quota. The proxy also enforces the older metadata header.
@@ -205,13 +201,13 @@ async def _set_limits(
         return
     _, path, name = _paths(project_id, context.session.project_id)[service]
     reply = await context.call_api("PUT", path, {name: new_limits})
-    raise_for_status(f"The {service.lower()} service", reply)
+    request_context.raise_for_status(f"The {service.lower()} service", reply)
 
 
 # -- Pages ----------------------------------------------------------------------------------------
 
 
-async def limits(context: PageRequest, message: str = "") -> Response:
+async def limits(context: request_context.PageRequest, message: str = "") -> Response:
     """Render the quota usage of the project in the path, or of the current project.
 
     Administrators can edit the quotas on this page.
@@ -223,7 +219,7 @@ async def limits(context: PageRequest, message: str = "") -> Response:
     template_vars: dict[str, Any] = {}
     if not is_own:
         reply = await context.call_api("GET", f"/identity/v3/projects/{quote(project_id, safe='')}")
-        project = raise_for_status(SERVICE, reply).body["project"]
+        project = request_context.raise_for_status(SERVICE, reply).body["project"]
         # Omit the project switcher, to limit the number of API calls.
         template_vars = {"projects": []}
     offered_services = [
@@ -250,12 +246,12 @@ async def limits(context: PageRequest, message: str = "") -> Response:
         ),
         message=message,
         people=members_url(context, project["id"]),
-        resource_url=f"{PREFIX}/project/{quote(project['id'], safe='')}/limits",
+        resource_url=f"{request_context.PREFIX}/project/{quote(project['id'], safe='')}/limits",
         **template_vars,
     )
 
 
-async def change_limits(context: PageRequest) -> Response:
+async def change_limits(context: request_context.PageRequest) -> Response:
     """Update the quotas whose fields changed. An empty field means unlimited."""
     project_id = context.path_params["project"]
     try:
@@ -278,7 +274,7 @@ async def change_limits(context: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await limits(context, error.message)
-    return login.redirect(f"{PREFIX}/project/{quote(project_id, safe='')}/limits")
+    return login.redirect(f"{request_context.PREFIX}/project/{quote(project_id, safe='')}/limits")
 
 
 def _parse_limit(text: str, resource: Resource) -> int:
@@ -292,7 +288,7 @@ def _parse_limit(text: str, resource: Resource) -> int:
     return count
 
 
-async def projects(context: PageRequest, message: str = "") -> Response:
+async def projects(context: request_context.PageRequest, message: str = "") -> Response:
     """Render all projects if the user may list them, otherwise the user's own."""
     identity = await identity_client(context)
     params = {"limit": str(ROWS_MAX), "marker": context.query.get("after", "")}
@@ -316,7 +312,7 @@ async def projects(context: PageRequest, message: str = "") -> Response:
     )
 
 
-async def create_project(context: PageRequest) -> Response:
+async def create_project(context: request_context.PageRequest) -> Response:
     """Create a project and redirect to its members page."""
     project_spec = {"name": context.field("name"), "description": context.field("description")}
     project_spec["domain_id"] = context.session.domain_id

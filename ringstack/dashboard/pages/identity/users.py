@@ -10,13 +10,7 @@ from urllib.parse import quote, urlencode
 from core.errors import Refused
 from core.http.message import Response
 from ringstack.dashboard import login
-from ringstack.dashboard.pages.identity.client import (
-    IdentityClient,
-    identity_client,
-    is_forbidden,
-    login_details,
-    new_password,
-)
+from ringstack.dashboard.pages.identity import client
 from ringstack.dashboard.pages.identity.key_client import list_keys
 from ringstack.dashboard.pages.identity.project_members import grants_of
 from ringstack.dashboard.render import show
@@ -29,7 +23,7 @@ KINDS = ("user", "group")
 
 async def users(context: PageRequest, message: str = "") -> Response:
     """Render the users, 100 per page, and groups, or a notice if access is denied."""
-    identity = await identity_client(context)
+    identity = await client.identity_client(context)
     name_filter = context.query.get("part", "")
     params = {
         "limit": str(ROWS_MAX),
@@ -43,7 +37,7 @@ async def users(context: PageRequest, message: str = "") -> Response:
             identity.request("GET", f"/groups?limit={ROWS_MAX}"),
         )
     except Refused as error:
-        if not is_forbidden(error):
+        if not client.is_forbidden(error):
             raise
         return await show(context, "users.html", 400 if message else 200, is_open=False)
     rows = listing["users"]
@@ -74,7 +68,7 @@ async def _create_group_or_show_error(
     context: PageRequest, method: str, path: str, body: Any
 ) -> Response:
     try:
-        created = await (await identity_client(context)).request(method, path, body)
+        created = await (await client.identity_client(context)).request(method, path, body)
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -84,7 +78,7 @@ async def _create_group_or_show_error(
 
 async def user(context: PageRequest, new_login: dict[str, str] | None = None) -> Response:
     """Render a user's roles, groups and keys, and the password if it was just reset."""
-    identity = await identity_client(context)
+    identity = await client.identity_client(context)
     user_id = quote(context.path_params["user"], safe="")
     body = await identity.request("GET", f"/users/{user_id}")
     if IAM_USER in body["user"]:
@@ -105,7 +99,7 @@ async def user(context: PageRequest, new_login: dict[str, str] | None = None) ->
     )
 
 
-async def _iam_user(identity: IdentityClient, row: dict[str, Any]) -> Response:
+async def _iam_user(identity: client.IdentityClient, row: dict[str, Any]) -> Response:
     """Render an IAM user. Only administrators see the policies and keys."""
     context, documents = identity.page_request, []
     if context.session.is_admin:
@@ -125,7 +119,7 @@ async def _keys_of(context: PageRequest, user_id: str) -> list[dict[str, Any]]:
     return await list_keys(context, user_id) if context.session.is_admin else []
 
 
-async def _roles_of(identity: IdentityClient, kind: str, assignee_id: str) -> Any:
+async def _roles_of(identity: client.IdentityClient, kind: str, assignee_id: str) -> Any:
     query = f"{kind}.id={assignee_id}&include_names=true"
     return grants_of(
         (await identity.request("GET", f"/role_assignments?{query}"))["role_assignments"]
@@ -134,15 +128,15 @@ async def _roles_of(identity: IdentityClient, kind: str, assignee_id: str) -> An
 
 async def change_user(context: PageRequest) -> Response:
     """Reset a user's password and show it once, or disable or enable the user."""
-    identity, action = await identity_client(context), context.path_params["action"]
+    identity, action = await client.identity_client(context), context.path_params["action"]
     path = f"/users/{quote(context.path_params['user'], safe='')}"
     if action == "password":
-        password = context.field("password") or new_password(context)
+        password = context.field("password") or client.new_password(context)
         body = await identity.request("PATCH", path, {"user": {"password": password}})
         # Changing the password has ended this session.
         if body["user"]["id"] == context.session.user_id:
             return login.redirect(f"{PREFIX}/login")
-        return await user(context, login_details(context, body["user"], password))
+        return await user(context, client.login_details(context, body["user"], password))
     if action not in {"lock", "unlock"}:
         raise Refused("BadAction", "Unknown action.")
     await identity.request("PATCH", path, {"user": {"enabled": action == "unlock"}})
@@ -151,7 +145,7 @@ async def change_user(context: PageRequest) -> Response:
 
 async def group(context: PageRequest, message: str = "") -> Response:
     """Render a group's members and role assignments."""
-    identity = await identity_client(context)
+    identity = await client.identity_client(context)
     group_id = quote(context.path_params["group"], safe="")
     body, roles, members = await asyncio.gather(
         identity.request("GET", f"/groups/{group_id}"),
@@ -171,7 +165,7 @@ async def group(context: PageRequest, message: str = "") -> Response:
 
 async def change_group(context: PageRequest) -> Response:
     """Add a user to a group by name, or remove the selected members."""
-    identity, action = await identity_client(context), context.path_params["action"]
+    identity, action = await client.identity_client(context), context.path_params["action"]
     group_path = f"/groups/{quote(context.path_params['group'], safe='')}"
     if action == "remove":
         selected = context.form.get("user", [])
@@ -198,7 +192,7 @@ async def delete(context: PageRequest) -> Response:
     kind = context.field("kind")
     if kind not in KINDS:
         raise Refused("BadKind", "Only users and groups can be deleted here.")
-    selected, identity = context.form.get(kind, []), await identity_client(context)
+    selected, identity = context.form.get(kind, []), await client.identity_client(context)
     if selected and context.field("sure") != "yes":
         bodies = [
             await identity.request("GET", f"/{kind}s/{quote(selected_id, safe='')}")

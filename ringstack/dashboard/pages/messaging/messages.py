@@ -16,19 +16,15 @@ from ringstack.dashboard.charts import units
 from ringstack.dashboard.form_values import is_number
 from ringstack.dashboard.pages.messaging import client
 from ringstack.dashboard.pages.messaging.client import Queue, call_sqs
+from ringstack.dashboard.pages.telemetry import range_queries
 from ringstack.dashboard.pages.telemetry.measurements import chart_context, gauge_expression
-from ringstack.dashboard.pages.telemetry.range_queries import (
-    ChartSpec,
-    query_meters,
-    selected_range,
-)
 from ringstack.dashboard.render import confirm, show
 from ringstack.dashboard.request_context import PageRequest
 
 ROWS_MAX = 10  # A message can have 1 MiB.
 BODY_CHARS_MAX = 1500
 TASKS_MAX = 10
-DEPTH_CHART = ChartSpec(
+DEPTH_CHART = range_queries.ChartSpec(
     "Queue depth",
     {
         "Available": "queue.messages.visible",
@@ -167,9 +163,9 @@ ACTIONS: Mapping[str, Callable[[PageRequest, Queue], Awaitable[Response]]] = {
 
 async def depth_chart(context: PageRequest) -> Response:
     """Render the history of a queue's depth, which the telemetry service records."""
-    queue, time_range = await client.get_queue(context), selected_range(context)
+    queue, time_range = await client.get_queue(context), range_queries.selected_range(context)
     selector = f"resource={json.dumps(f'{context.session.project_id}:{queue.name}')}"
     query = gauge_expression("ceilometer_queue_messages_.*", selector, time_range.step_s)
-    lines = await query_meters(context, query, time_range)
+    lines = await range_queries.query_meters(context, query, time_range)
     charts = chart_context([DEPTH_CHART], lines, time_range)
     return await show(context, "queue-measurements.html", queue=queue, selector=selector, **charts)

@@ -14,12 +14,7 @@ from core.errors import Refused
 from core.http.message import Response
 from ringstack.dashboard import login
 from ringstack.dashboard.form_values import is_number
-from ringstack.dashboard.pages.storage.bucket_paths import (
-    breadcrumbs,
-    bucket_url,
-    check_new_name,
-    parent_folder,
-)
+from ringstack.dashboard.pages.storage import bucket_paths
 from ringstack.dashboard.pages.storage.storage_policies import list_storage_policies
 from ringstack.dashboard.render import show
 from ringstack.dashboard.request_context import PageRequest
@@ -57,7 +52,7 @@ async def bucket(context: PageRequest) -> Response:
         bucket=name,
         keeps_versions=reply.headers.get("x-versions-enabled") == "True",
         policy=policies.get(reply.headers.get("x-storage-policy", "")),
-        parent=parent_folder(prefix),
+        parent=bucket_paths.parent_folder(prefix),
         has_marker=len(rows) < len(entries),
         moved=int(moved) if is_number(moved) else 0,
         prefix_in=prefix,
@@ -65,8 +60,8 @@ async def bucket(context: PageRequest) -> Response:
         site=context.object_site,
         rows=rows[:ROWS_MAX],
         more=rows[ROWS_MAX - 1].name if len(rows) > ROWS_MAX else "",
-        path=breadcrumbs(name, prefix),
-        resource_url=bucket_url(name),
+        path=bucket_paths.breadcrumbs(name, prefix),
+        resource_url=bucket_paths.bucket_url(name),
     )
 
 
@@ -92,8 +87,8 @@ async def new_folder(context: PageRequest, message: str = "") -> Response:
         400 if message else 200,
         bucket=bucket,
         prefix_in=prefix,
-        path=breadcrumbs(bucket, prefix),
-        resource_url=bucket_url(bucket),
+        path=bucket_paths.breadcrumbs(bucket, prefix),
+        resource_url=bucket_paths.bucket_url(bucket),
         name=context.field("name"),
         message=message,
     )
@@ -106,7 +101,7 @@ async def create_folder(context: PageRequest) -> Response:
     if not name:
         return await new_folder(context, "Enter a folder name.")
     try:
-        check_new_name(name)
+        bucket_paths.check_new_name(name)
         if await folder_exists(context, bucket, folder):
             return await new_folder(context, f"The folder {folder} already exists.")
         headers = {"Content-Type": MARKER_TYPE, "If-None-Match": "*"}
@@ -115,7 +110,7 @@ async def create_folder(context: PageRequest) -> Response:
         if error.code == "LogIn":
             raise
         return await new_folder(context, error.message)
-    return login.redirect(bucket_url(bucket, folder))
+    return login.redirect(bucket_paths.bucket_url(bucket, folder))
 
 
 async def list_names(

@@ -10,12 +10,7 @@ from core.errors import Refused, RingstackError
 from core.http.message import Response
 from ringstack.dashboard import login
 from ringstack.dashboard.form_values import is_number
-from ringstack.dashboard.pages.storage.bucket_paths import (
-    breadcrumbs,
-    bucket_url,
-    check_new_name,
-    parent_folder,
-)
+from ringstack.dashboard.pages.storage import bucket_paths
 from ringstack.dashboard.pages.storage.folders import ROWS_MAX, folder_exists, next_batch
 from ringstack.dashboard.pages.storage.object_rename import rename_object
 from ringstack.dashboard.pages.storage.s3_client import bucket_of
@@ -40,7 +35,7 @@ class Move(NamedTuple):
     def target_of(self, name: str) -> str:
         """Return the new full name of a selected item, or of an object in a selected folder."""
         item = next((folder for folder in self.folders if name.startswith(folder)), name)
-        label = item.removeprefix(parent_folder(item))
+        label = item.removeprefix(bucket_paths.parent_folder(item))
         if self.new_name:
             label = self.new_name + "/" * item.endswith("/")
         return self.destination + label + name.removeprefix(item)
@@ -54,7 +49,7 @@ async def move(context: PageRequest) -> Response:
     """
     if not context.names("object") and not context.names("folder"):
         prefix = "".join(context.names("prefix"))
-        return login.redirect(bucket_url(context.path_params["bucket"], prefix))
+        return login.redirect(bucket_paths.bucket_url(context.path_params["bucket"], prefix))
     if context.field("sure") != "yes":
         return await _show_form(context)
     try:
@@ -82,11 +77,13 @@ def _parse_move(context: PageRequest) -> Move:
             raise Refused("BadName", "Only one object or folder can be renamed at a time.")
         if not new_name:
             raise Refused("BadName", "Enter a name.")
-        check_new_name(new_name)
+        bucket_paths.check_new_name(new_name)
     destination = context.field("destination")
     # The current folder is valid even if another client gave it an unusual name.
-    if destination != parent_folder(selected[0]) and (destination := destination.strip("/")):
-        check_new_name(destination)
+    if destination != bucket_paths.parent_folder(selected[0]) and (
+        destination := destination.strip("/")
+    ):
+        bucket_paths.check_new_name(destination)
         destination += "/"
     plan = Move(objects, folders, destination, new_name)
     for source in selected:
@@ -129,7 +126,7 @@ async def _move_batch(context: PageRequest, plan: Move, *, is_suspended: bool) -
     skipped = _count(context, "skipped") + len(failures)
     if not batch.folders and not skipped:
         query = urlencode({"prefix": plan.destination, "moved": done})
-        return login.redirect(f"{bucket_url(bucket.name)}?{query}")
+        return login.redirect(f"{bucket_paths.bucket_url(bucket.name)}?{query}")
     return await show(
         context,
         "move-progress.html",
@@ -152,8 +149,8 @@ def _location(context: PageRequest) -> dict[str, Any]:
     return {
         "bucket": bucket,
         "prefix_in": prefix,
-        "path": breadcrumbs(bucket, prefix),
-        "resource_url": bucket_url(bucket),
+        "path": bucket_paths.breadcrumbs(bucket, prefix),
+        "resource_url": bucket_paths.bucket_url(bucket),
     }
 
 
@@ -161,7 +158,7 @@ async def _show_form(context: PageRequest, error: Refused | None = None) -> Resp
     """Render the form with the current names, or with the values that `error` rejected."""
     objects, folders = context.names("object"), context.names("folder")
     first = (objects or folders)[0]
-    parent = parent_folder(first)
+    parent = bucket_paths.parent_folder(first)
     query = {"format": "json", "delimiter": "/", "prefix": parent, "limit": str(ROWS_MAX)}
     listing = await context.objects("GET", context.path_params["bucket"], query=query)
     subfolders = {entry["subdir"] for entry in listing.body or [] if "subdir" in entry}
@@ -175,7 +172,7 @@ async def _show_form(context: PageRequest, error: Refused | None = None) -> Resp
         parent=parent,
         name=context.field("name") if error else first.removeprefix(parent).rstrip("/"),
         destination=context.field("destination") if error else parent,
-        suggestions=sorted({parent_folder(parent), *subfolders} - {"", *folders}),
+        suggestions=sorted({bucket_paths.parent_folder(parent), *subfolders} - {"", *folders}),
         message=error.message if error else "",
         merges=bool(context.field("merge")),
         offers_merge=error is not None and error.code == "FolderExists",

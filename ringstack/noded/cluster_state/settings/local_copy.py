@@ -19,12 +19,6 @@ from core.installation import Config, Installation, public_addresses
 from core.real import make_directory, sync_directory, write_durably
 from ring.store import RingStore
 from ringstack.noded.cluster_state.settings import items
-from ringstack.noded.cluster_state.settings.items import (
-    CERTIFICATE,
-    FEDERATION,
-    PASSWORD,
-    POLICY_PREFIX,
-)
 from ringstack.noded.cluster_state.settings.merge import Action, Entry, decide, decide_unshared
 from ringstack.noded.cluster_state.settings.state import (
     State,
@@ -39,7 +33,7 @@ from ringstack.noded.cluster_state.settings.validation import check_file
 log = logging.getLogger("ringstack.noded")
 
 # The name is visible, so that `rm policy/*` deletes the marker too.
-MARKER = f"{POLICY_PREFIX}README"
+MARKER = f"{items.POLICY_PREFIX}README"
 MARKER_TEXT = """\
 All nodes share the *.yaml files in this directory. A change or deletion here applies to every node.
 
@@ -104,10 +98,10 @@ def _read(installation: Installation, name: str) -> bytes | None:
 
 def scan(installation: Installation) -> Files:
     """Read the shared files, or raise OSError if the policy directory is unreadable."""
-    names = [FEDERATION, CERTIFICATE]
+    names = [items.FEDERATION, items.CERTIFICATE]
     with contextlib.suppress(FileNotFoundError):
         names += [
-            POLICY_PREFIX + path.name
+            items.POLICY_PREFIX + path.name
             for path in installation.policy.iterdir()
             if path.suffix == ".yaml" and not path.name.startswith(".")
         ]
@@ -129,14 +123,16 @@ def scan(installation: Installation) -> Files:
 
 def marker_for(base: Mapping[str, Entry]) -> bytes:
     """Return the marker of a policy directory that was synchronized with `base`."""
-    total = sum(entry.version for name, entry in base.items() if name.startswith(POLICY_PREFIX))
+    total = sum(
+        entry.version for name, entry in base.items() if name.startswith(items.POLICY_PREFIX)
+    )
     return MARKER_TEXT.format(total).encode()
 
 
 def applied_values(installation: Installation) -> dict[str, bytes | None]:
     """Return the node's values of the items that are not files."""
     password = installation.secrets().key.encode()
-    return items.setting_values(installation.config()) | {PASSWORD: password}
+    return items.setting_values(installation.config()) | {items.PASSWORD: password}
 
 
 def new_state(installation: Installation) -> State:
@@ -198,8 +194,8 @@ def compare(
             continue
         base: Entry | None = state.base.get(name, Entry())
         # Without the certificate, the nodes that serve it could not start.
-        if (name.startswith(POLICY_PREFIX) and not is_policy_intact) or (
-            name == CERTIFICATE and local is None
+        if (name.startswith(items.POLICY_PREFIX) and not is_policy_intact) or (
+            name == items.CERTIFICATE and local is None
         ):
             base = None
         steps.append(Step(name, decide(base, local, row), local, row))
@@ -299,7 +295,7 @@ def _apply_settings(installation: Installation, state: State) -> Iterator[str]:
         if name == items.TLS and installation.has_operator_certificate(installation.config()):
             state.unshared |= {name}  # The node's `certificate` setting still requires HTTPS.
             continue
-        if name == PASSWORD and value is not None:
+        if name == items.PASSWORD and value is not None:
             secrets = msgspec.structs.replace(installation.secrets(), key=value.decode())
             installation.write_secrets(secrets)
         try:

@@ -11,16 +11,12 @@ import sqlalchemy as sa
 from core.errors import Unavailable
 from core.installation import Installation
 from core.sql.database import Database
+from ringstack.noded.cluster_state import transactions
 from ringstack.noded.cluster_state.settings import items, local_copy
 from ringstack.noded.cluster_state.settings.merge import Entry
 from ringstack.noded.cluster_state.settings.rows import Rows
 from ringstack.noded.cluster_state.settings.state import locked
 from ringstack.noded.cluster_state.settings.synchronizer import Synchronizer
-from ringstack.noded.cluster_state.transactions import (
-    UNDEFINED_TABLE,
-    open_database,
-    rejected_statement,
-)
 
 INTERVAL_S = 1.0
 DATABASE_TIMEOUT_S = 10.0
@@ -34,8 +30,8 @@ async def _time_limit() -> AsyncIterator[None]:
     except TimeoutError:
         raise Unavailable("NoDatabase", "the database did not respond in time") from None
     except sa.exc.DBAPIError as error:
-        if getattr(error.orig, "sqlstate", None) != UNDEFINED_TABLE:
-            raise rejected_statement(error) from error
+        if getattr(error.orig, "sqlstate", None) != transactions.UNDEFINED_TABLE:
+            raise transactions.rejected_statement(error) from error
         raise Unavailable("NoDatabase", "the database is empty: restore a backup") from None
 
 
@@ -94,7 +90,7 @@ class DatabaseRows:
 
 @contextlib.asynccontextmanager
 async def _open_database(installation: Installation) -> AsyncIterator[Database]:
-    database = open_database(installation)
+    database = transactions.open_database(installation)
     try:
         yield database
     finally:

@@ -25,12 +25,6 @@ from ringstack.services.baremetal import states, tables
 from ringstack.services.baremetal.api import resource
 from ringstack.services.baremetal.api.nodes import Nodes, traits_of
 from ringstack.services.baremetal.api.protocol import links, minor, require_version
-from ringstack.services.baremetal.api.resource import (
-    Reason,
-    authorized_node,
-    query_flag,
-    unsupported,
-)
 from ringstack.services.baremetal.conductor import operations
 from ringstack.services.baremetal.service import Service
 from ringstack.services.baremetal.tables import NodeRow
@@ -97,7 +91,7 @@ class ProvisionBody(TypedDict):
 class MaintenanceBody(TypedDict):
     """The reason for maintenance mode."""
 
-    reason: NotRequired[Reason | None]
+    reason: NotRequired[resource.Reason | None]
 
 
 @closed
@@ -168,7 +162,7 @@ class NodeActions(Component[Service]):
     def _reading(self, handler: NodeHandler) -> Callable[[ApiRequest], Awaitable[Any]]:
         async def handle(call: ApiRequest) -> Any:
             async with self._database.read() as db:
-                return await handler(db, call, await authorized_node(db, call))
+                return await handler(db, call, await resource.authorized_node(db, call))
 
         return handle
 
@@ -176,14 +170,14 @@ class NodeActions(Component[Service]):
         async def handle(call: ApiRequest) -> Any:
             call.body = _body(call)
             async with self._database.write() as db:
-                return await handler(db, call, await authorized_node(db, call))
+                return await handler(db, call, await resource.authorized_node(db, call))
 
         return handle
 
     async def _node(self, call: ApiRequest) -> NodeRow:
         """Return the node for a handler that calls the controller, outside any transaction."""
         async with self._database.read() as db:
-            return await authorized_node(db, call)
+            return await resource.authorized_node(db, call)
 
     async def states(self, db: Connection, call: ApiRequest, node: NodeRow) -> JsonObject:
         call.query.reject_unknown()
@@ -203,11 +197,11 @@ class NodeActions(Component[Service]):
         verb, drive, steps = body["target"], body.get("configdrive"), body.get("clean_steps")
         require_version(call, (VERB_VERSIONS | UNSUPPORTED_VERBS).get(verb, 1), f"The verb {verb}")
         if verb in UNSUPPORTED_VERBS:
-            raise unsupported(f"The verb {verb}")
+            raise resource.unsupported(f"The verb {verb}")
         for name, first in UNSUPPORTED_OPTIONS.items():
             if body.get(name):
                 require_version(call, first, f"The option {name}")
-                raise unsupported(f"The option {name}")
+                raise resource.unsupported(f"The option {name}")
         if verb == "abort" and node["provision_state"] == states.INSPECT_WAIT:
             require_version(call, 41, "Aborting an inspection")
         if drive and verb not in {"active", "deploy", "rebuild" if minor(call) >= 35 else ""}:
@@ -302,7 +296,7 @@ class NodeActions(Component[Service]):
 
     async def history(self, db: Connection, call: ApiRequest, node: NodeRow) -> JsonObject:
         call.query.reject_unknown("detail", "limit", "marker")
-        table, detail = tables.history, query_flag(call, "detail")
+        table, detail = tables.history, resource.query_flag(call, "detail")
         request = resource.DIALECT.page(call.query, SortKey(table.c.sequence), SortKey(table.c.id))
         page = await fetch_page(db, sa.select(table).where(table.c.node_id == node["id"]), request)
         return {"history": [_event_view(call, row, detail=detail) for row in page.rows]}

@@ -16,13 +16,8 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
 from ringstack.services.baremetal import states, tables
+from ringstack.services.baremetal.conductor import records
 from ringstack.services.baremetal.conductor.machine import Machine, controller_of
-from ringstack.services.baremetal.conductor.records import (
-    add_event,
-    get_node,
-    is_locked,
-    update_node,
-)
 from ringstack.services.baremetal.drivers.catalog import DRIVERS
 from ringstack.services.baremetal.service import Service
 from ringstack.services.baremetal.tables import JobRow, NodeRow
@@ -37,12 +32,14 @@ FAILURES_MAX = 3
 async def change_power(service: Service, job: JobRow) -> Finish:
     """Perform the power action of a job."""
     async with service.database.read() as db:
-        node = await get_node(db, job["subject_id"])
+        node = await records.get_node(db, job["subject_id"])
     target = job["parameters"]["target"]
     await Machine(service, node).switch(target, job["parameters"]["timeout_s"])
 
     async def finish(db: Connection) -> None:
-        await add_event(service, db, node, "power", f"The power action '{target}' succeeded.")
+        await records.add_event(
+            service, db, node, "power", f"The power action '{target}' succeeded."
+        )
         await _unlock(service, db, job, {"power_state": states.POWER_RESULTS[target]})
 
     return finish
@@ -50,16 +47,16 @@ async def change_power(service: Service, job: JobRow) -> Finish:
 
 async def record_power_failure(service: Service, db: Connection, job: JobRow, reason: str) -> None:
     """End a failed power action. The error of a failed transition stays in `last_error`."""
-    node = await get_node(db, job["subject_id"])
+    node = await records.get_node(db, job["subject_id"])
     message = f"Failed to change power state to '{job['parameters']['target']}'. Error: {reason}"
-    await add_event(service, db, node, "power", message, "ERROR")
+    await records.add_event(service, db, node, "power", message, "ERROR")
     await _unlock(service, db, job, {"last_error": node["last_error"] or message})
 
 
 async def _unlock(service: Service, db: Connection, job: JobRow, changes: Partial[NodeRow]) -> None:
-    node = await get_node(db, job["subject_id"])
+    node = await records.get_node(db, job["subject_id"])
     reservation = node["reservation"] if node["provision_state"] in states.PHASES else None
-    await update_node(
+    await records.update_node(
         service, db, node, {**changes, "target_power_state": None, "reservation": reservation}
     )
 
@@ -114,7 +111,7 @@ async def _claim_due_nodes(service: Service) -> list[NodeRow]:
     async with service.database.write() as db:
         nodes = await rows.fetch_all(db, sa.select(table).where(is_due))
         await rows.update_where(db, table, {"power_sync_us": now_us}, is_due)
-    return [node for node in nodes if not is_locked(node)]
+    return [node for node in nodes if not records.is_locked(node)]
 
 
 async def _sync_power(service: Service, node: NodeRow) -> None:
@@ -141,5 +138,5 @@ async def _sync_power(service: Service, node: NodeRow) -> None:
         current = await rows.by_id(db, tables.node, node["id"])
         # After a concurrent change, the controller's response may be outdated.
         if current is not None and current["updated_us"] == node["updated_us"]:
-            await add_event(service, db, node, "monitoring", event, severity)
-            await update_node(service, db, node, changes)
+            await records.add_event(service, db, node, "monitoring", event, severity)
+            await records.update_node(service, db, node, changes)

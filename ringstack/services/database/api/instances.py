@@ -14,14 +14,7 @@ from core.api.validation import wrapped
 from core.json_types import JsonObject
 from core.service.base import Component
 from core.sql.database import Connection
-from ringstack.services.database.api import accounts, creation
-from ringstack.services.database.api.bodies import (
-    InstanceChanges,
-    NewInstance,
-    Rebuild,
-    Resize,
-    Schedule,
-)
+from ringstack.services.database.api import accounts, bodies, creation
 from ringstack.services.database.api.common import authorized, list_rows, wait_for_agents
 from ringstack.services.database.api.configurations import check_attachable
 from ringstack.services.database.api.offerings import find_flavor, find_version
@@ -45,16 +38,16 @@ class Instances(Component[Service]):
 
     def routes(self) -> list[Route]:
         """Return the routes."""
-        path, changes = "/instances/{id}", wrapped("instance", InstanceChanges)
-        new, delete = wrapped("instance", NewInstance), operations.delete_instance
+        path, changes = "/instances/{id}", wrapped("instance", bodies.InstanceChanges)
+        new, delete = wrapped("instance", bodies.NewInstance), operations.delete_instance
         actions = [
             Action(name, f"instance:{name}", partial(self._run, operation))
             for name, operation in SIMPLE_ACTIONS.items()
         ]
-        actions.append(Action("resize", "instance:resize_flavor", self._resize, body=Resize))
+        actions.append(Action("resize", "instance:resize_flavor", self._resize, body=bodies.Resize))
         admin_actions = [
             Action("reboot", MGMT, partial(self._run, operations.reboot)),
-            Action("rebuild", MGMT, self._rebuild, body=Rebuild),
+            Action("rebuild", MGMT, self._rebuild, body=bodies.Rebuild),
         ]
         return [
             Route("GET", "/instances", "instance:index", self._index),
@@ -88,7 +81,7 @@ class Instances(Component[Service]):
 
     async def _create(self, call: ApiRequest) -> JsonObject:
         call.allow()
-        service, body = self._service, call.body_as(NewInstance)
+        service, body = self._service, call.body_as(bodies.NewInstance)
         async with self._database.shared_transaction() as db:
             new, count = await creation.resolve(db, service, call), body.get("replica_count", 1)
             if count > 1 and new.address:
@@ -101,12 +94,14 @@ class Instances(Component[Service]):
                     await self._schedule(db, row, schedule)
             return {"instance": (await instance_views(db, service, call, [row]))[0]}
 
-    async def _schedule(self, db: Connection, row: InstanceRow, schedule: Schedule | None) -> None:
+    async def _schedule(
+        self, db: Connection, row: InstanceRow, schedule: bodies.Schedule | None
+    ) -> None:
         time, days = (schedule["time"], schedule["retention_days"]) if schedule else ("", 0)
         await operations.set_backup_schedule(db, self._service, row, time, days)
 
     async def _update(self, call: ApiRequest) -> None:
-        service, body = self._service, call.body_as(InstanceChanges)
+        service, body = self._service, call.body_as(bodies.InstanceChanges)
         if not body and call.route.method == "PUT":
             body = {"configuration": None}  # Gophercloud detaches a group with an empty object.
         async with self._database.shared_transaction() as db:
@@ -147,7 +142,7 @@ class Instances(Component[Service]):
             await operation(db, self._service, await authorized(db, call, instance))
 
     async def _resize(self, call: ApiRequest) -> None:
-        service, body = self._service, call.body_as(Resize)
+        service, body = self._service, call.body_as(bodies.Resize)
         if len(body) != 1 or body.get("volume", {}).get("type"):
             raise bad_request("Specify either flavorRef or the volume's size.")
         call.rule = "instance:resize_volume" if "volume" in body else call.rule
@@ -162,7 +157,7 @@ class Instances(Component[Service]):
             await operations.resize_flavor(db, service, row, flavor["id"], flavor["ram_mb"])
 
     async def _rebuild(self, call: ApiRequest) -> None:
-        image_id = call.body_as(Rebuild)["image_id"]
+        image_id = call.body_as(bodies.Rebuild)["image_id"]
         async with self._database.shared_transaction() as db:
             row = await authorized(db, call, instance)
             images = {i.id: i for i in await self._service.guests.images(db, row["engine"])}

@@ -15,27 +15,21 @@ from core.sql.database import Connection
 from core.timestamps import format_seconds
 from networkd.read_model import floatingip
 from ringstack.services.database import tables
-from ringstack.services.database.lifecycle import backups, operations, records, resources
-from ringstack.services.database.lifecycle.desired import (
-    Member,
-    ReplicaSet,
-    desired_state,
-    ingress_rules,
-)
+from ringstack.services.database.lifecycle import backups, desired, operations, records, resources
 from ringstack.services.database.lifecycle.plan import Action, Kind
 from ringstack.services.database.service import Service
 from ringstack.services.database.tables import InstanceRow, backup, instance
 from ringstack.services.managed_guests.contract import Guest, GuestRequest
 
 
-async def _read_member(db: Connection, row: InstanceRow, guest: Guest | None) -> Member:
+async def _read_member(db: Connection, row: InstanceRow, guest: Guest | None) -> desired.Member:
     disk = await rows.by_id(db, volume, row["volume_id"])
     group = await rows.by_id(db, tables.configuration, row["configuration_id"])
     floating_ip = await rows.by_id(db, floatingip, row["floating_ip_id"])
     is_reading = backup.c.status.in_(operations.RUNNING_BACKUP) | (backup.c.snapshot_id != "")
     has_backup = await rows.count(db, backup, backup.c.instance_id == row["id"], is_reading) > 0
     is_cloned = row["step"] == "delete" and await backups.is_being_cloned(db, row["volume_id"])
-    return Member(
+    return desired.Member(
         row,
         await records.read_catalog(db, row),
         group["settings"] if group else {},
@@ -48,7 +42,9 @@ async def _read_member(db: Connection, row: InstanceRow, guest: Guest | None) ->
     )
 
 
-async def read_replica_set(db: Connection, service: Service, instance_id: str) -> ReplicaSet:
+async def read_replica_set(
+    db: Connection, service: Service, instance_id: str
+) -> desired.ReplicaSet:
     """Return the replica set of an instance, which is empty if the instance does not exist."""
     if (row := await rows.by_id(db, instance, instance_id)) is None:
         return {}
@@ -63,8 +59,8 @@ class Executor:
 
     db: Connection
     service: Service
-    member: Member
-    members: ReplicaSet
+    member: desired.Member
+    members: desired.ReplicaSet
     action: Action
 
     async def run(self) -> None:
@@ -108,7 +104,7 @@ class Executor:
         def unseal(sealed: str | None) -> str | None:
             return sealed and service.unseal(row["project_id"], sealed)
 
-        state = desired_state(self.member, self.members)
+        state = desired.desired_state(self.member, self.members)
         key, certificate = msgspec.json.decode(service.unseal(row["project_id"], row["tls"]))
         secrets = {
             "users": [{**user, "password": unseal(user["password"])} for user in state["users"]],
@@ -122,7 +118,7 @@ class Executor:
         }
         await service.guests.set_desired(self.db, row["id"], {**state, **secrets})
         await service.guests.set_ingress(
-            self.db, row["id"], ingress_rules(self.member, self.members)
+            self.db, row["id"], desired.ingress_rules(self.member, self.members)
         )
 
     async def _associate(self) -> None:

@@ -12,12 +12,7 @@ from core.json_types import JsonObject
 from ringstack.services.ec2.mapping import records, resources
 from ringstack.services.ec2.mapping.cloud import Cloud
 from ringstack.services.ec2.mapping.ids import Kind
-from ringstack.services.ec2.protocol.listing import (
-    TAG_FILTERS,
-    FilterSource,
-    apply_filters,
-    select_page,
-)
+from ringstack.services.ec2.protocol import listing
 from ringstack.services.ec2.service import Service
 
 LISTING = "Filters MaxResults NextToken"  # The parameters that `describe` handles.
@@ -83,7 +78,7 @@ class Ec2Request:
         member: str,
         items: Sequence[JsonObject],
         id_member: str,
-        filters: Mapping[str, FilterSource],
+        filters: Mapping[str, listing.FilterSource],
     ) -> JsonObject:
         """Return the result of a Describe action: `{member: page}`, and `NextToken` if needed.
 
@@ -93,10 +88,10 @@ class Ec2Request:
             id_member: The member of an item that is unique, and orders the list.
             filters: The source of each supported filter. The tag filters are added.
         """
-        selected = apply_filters(
-            items, self.parameters.get("Filters", ()), TAG_FILTERS | dict(filters)
+        selected = listing.apply_filters(
+            items, self.parameters.get("Filters", ()), listing.TAG_FILTERS | dict(filters)
         )
-        page, token = select_page(selected, self.parameters, lambda item: item[id_member])
+        page, token = listing.select_page(selected, self.parameters, lambda item: item[id_member])
         return {member: page, "NextToken": token} if token else {member: page}
 
 

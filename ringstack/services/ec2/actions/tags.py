@@ -8,20 +8,14 @@ from core.fair_scheduler import pause_if_due
 from core.json_types import JsonObject
 from ringstack.services.ec2.actions.base import LISTING, Action, Ec2Request
 from ringstack.services.ec2.mapping import ids, records, resources, tags
-from ringstack.services.ec2.protocol.listing import (
-    PAGE_MAX,
-    TAG_FILTERS,
-    FilterSource,
-    apply_filters,
-    select_page,
-)
+from ringstack.services.ec2.protocol import listing
 
-FILTERS: dict[str, FilterSource] = {
+FILTERS: dict[str, listing.FilterSource] = {
     "key": "Key",
     "value": "Value",
     "resource-id": "ResourceId",
     "resource-type": "ResourceType",
-    **TAG_FILTERS,
+    **listing.TAG_FILTERS,
 }
 
 
@@ -59,15 +53,15 @@ async def describe_tags(request: Ec2Request) -> JsonObject:
     type_filters = [each for each in filters if each.get("Name") == "resource-type"]
     types = [{"ResourceType": kind.name, "kind": kind} for kind in ids.KINDS]
     items: list[JsonObject] = []
-    for kind in (each["kind"] for each in apply_filters(types, type_filters, FILTERS)):
+    for kind in (each["kind"] for each in listing.apply_filters(types, type_filters, FILTERS)):
         for resource, record in await request.fetch_listed(kind, ""):
             owner = {"ResourceId": kind.ec2_id(resource["id"]), "ResourceType": kind.name}
             resource_tags = tags.tag_list(kind, resource, record)
             items += ({**owner, **tag, "Tags": [tag]} for tag in resource_tags)
             await pause_if_due()
-    page, token = select_page(
-        apply_filters(items, filters, FILTERS),
-        {"MaxResults": PAGE_MAX} | request.parameters,
+    page, token = listing.select_page(
+        listing.apply_filters(items, filters, FILTERS),
+        {"MaxResults": listing.PAGE_MAX} | request.parameters,
         lambda item: f"{item['ResourceId']} {item['Key']}",
     )
     for item in page:

@@ -21,17 +21,9 @@ from core.observability import metric_catalog as metrics
 from networkd.agent.loop import AgentContext
 from networkd.plan import names
 from networkd.plan.plan import Plan
+from ringstack.services.load_balancer import contract
 from ringstack.services.load_balancer.agent import haproxy
 from ringstack.services.load_balancer.agent.haproxy import HaProxy
-from ringstack.services.load_balancer.contract import (
-    DRAINING,
-    ERROR,
-    ONLINE,
-    Balancer,
-    HostReport,
-    HostState,
-    Status,
-)
 
 log = logging.getLogger("ringstack.balancer")
 
@@ -50,11 +42,11 @@ class Balancers:
         self._path = f"/load-balancer/host/{quote(agent.host, safe='')}"
         self._wake = agent.loop.reconciled
         self._running = haproxy.adopt_all(agent.env, agent.host_space)
-        self._desired: dict[str, Balancer] = {}
+        self._desired: dict[str, contract.Balancer] = {}
         # The version, reason and time of the last failure, by load balancer ID.
         self._failures: dict[str, tuple[int, str, float]] = {}
-        self._statuses: dict[str, Status] = {}
-        self._reported: dict[str, Status] = {}
+        self._statuses: dict[str, contract.Status] = {}
+        self._reported: dict[str, contract.Status] = {}
         self._reported_problem: str | None = None
         self._has_news = asyncio.Event()
         self._restarts = 0
@@ -86,13 +78,13 @@ class Balancers:
                 body = await self._call(
                     "GET", f"?seen={seen}&wait_s={LONG_POLL_S}", None, LONG_POLL_S
                 )
-                state = msgspec.json.decode(body, type=HostState)
+                state = msgspec.json.decode(body, type=contract.HostState)
                 for key in self._desired.keys() - state.balancers.keys():
                     del self._desired[key]
                 for key, version in state.balancers.items():
                     if key not in self._desired or self._desired[key].version != version:
                         body = await self._call("GET", f"/{quote(key, safe='')}")
-                        self._desired[key] = msgspec.json.decode(body, type=Balancer)
+                        self._desired[key] = msgspec.json.decode(body, type=contract.Balancer)
                         self._wake.wake()
                 seen, delay_s, last_message = state.version, RETRY_S, ""
             except (RingstackError, *DECODE_ERRORS) as error:
@@ -157,7 +149,7 @@ class Balancers:
             if applied:
                 self._failures.setdefault(key, (applied.version, f"HAProxy failed: {error}", now))
         version, fault, _ = self._failures.get(key, (applied.version if applied else 0, "", 0))
-        status = Status(version, fault, process.health, process.record.counters)
+        status = contract.Status(version, fault, process.health, process.record.counters)
         before, self._statuses[key] = self._statuses.get(key), status
         if before is None or status != msgspec.structs.replace(before, counters=status.counters):
             self._has_news.set()
@@ -170,7 +162,7 @@ class Balancers:
                 for key, status in self._statuses.items()
                 if status != self._reported.get(key)
             }
-            report = HostReport(haproxy.missing_prerequisite(), changed)
+            report = contract.HostReport(haproxy.missing_prerequisite(), changed)
             try:
                 if changed or report.problem != self._reported_problem:
                     await self._call("POST", "", msgspec.to_builtins(report))
@@ -193,6 +185,6 @@ class Balancers:
             metrics.BALANCER_CONNECTIONS.sample(sum(item.active_connections for item in listeners)),
             *(
                 metrics.BALANCER_MEMBERS.sample(health[name], name.lower())
-                for name in (ONLINE, DRAINING, ERROR)
+                for name in (contract.ONLINE, contract.DRAINING, contract.ERROR)
             ),
         )

@@ -13,37 +13,26 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.timestamps import format_seconds
-from ringstack.services.load_balancer.api.kinds import (
-    BALANCER,
-    CHILDREN,
-    L7POLICY,
-    LISTENER,
-    MEMBER,
-    MONITOR,
-    POOL,
-    Kind,
-    by_name,
-    is_kind,
-)
+from ringstack.services.load_balancer.api import kinds
 from ringstack.services.load_balancer.db.tree import Tree
 from ringstack.services.load_balancer.tables.tree import ResourceRow
 
 # The columns that link a pool to a listener: the pool's ID and the listener's ID.
 POOL_LISTENERS = (
-    (LISTENER.table.c.default_pool_id, LISTENER.table.c.id),
-    (L7POLICY.table.c.redirect_pool_id, L7POLICY.table.c.listener_id),
+    (kinds.LISTENER.table.c.default_pool_id, kinds.LISTENER.table.c.id),
+    (kinds.L7POLICY.table.c.redirect_pool_id, kinds.L7POLICY.table.c.listener_id),
 )
 
 
-def own_attributes(kind: Kind[Any], row: ResourceRow) -> JsonObject:
+def own_attributes(kind: kinds.Kind[Any], row: ResourceRow) -> JsonObject:
     """Return the attributes of a resource that need no other row."""
-    view = {name: value for name, value in by_name(row).items() if name not in kind.hidden}
+    view = {name: value for name, value in kinds.by_name(row).items() if name not in kind.hidden}
     for event in ("created", "updated"):
         timestamp = format_seconds(view.pop(f"{event}_us"))
         view[f"{event}_at"] = timestamp and timestamp.removesuffix("Z")
-    if is_kind(row, kind, LISTENER) or is_kind(row, kind, POOL):
+    if kinds.is_kind(row, kind, kinds.LISTENER) or kinds.is_kind(row, kind, kinds.POOL):
         view["loadbalancers"] = [{"id": row["loadbalancer_id"]}]
-    if is_kind(row, kind, MONITOR):
+    if kinds.is_kind(row, kind, kinds.MONITOR):
         view["pools"] = [{"id": row["pool_id"]}]
     if view.get("session_persistence"):
         udp_options = dict.fromkeys(("persistence_timeout", "persistence_granularity"))
@@ -51,14 +40,16 @@ def own_attributes(kind: Kind[Any], row: ResourceRow) -> JsonObject:
     return view | kind.constants | {"tenant_id": row["project_id"]}
 
 
-async def render(db: Connection, kind: Kind[Any], page: Sequence[ResourceRow]) -> list[JsonObject]:
+async def render(
+    db: Connection, kind: kinds.Kind[Any], page: Sequence[ResourceRow]
+) -> list[JsonObject]:
     """Return the views of rows, with the IDs of their related resources."""
     views = {row["id"]: own_attributes(kind, row) for row in page}
     relations = [
         (child.plural, child.table.c[f"{kind.name}_id"], child.table.c.id)
-        for child in CHILDREN.get(kind, ())
+        for child in kinds.CHILDREN.get(kind, ())
     ]
-    relations += [("listeners", *columns) for columns in POOL_LISTENERS if kind is POOL]
+    relations += [("listeners", *columns) for columns in POOL_LISTENERS if kind is kinds.POOL]
     links: dict[tuple[str, str], dict[str, None]] = defaultdict(dict)
     for name, source, target in relations:
         statement = sa.select(source, target).where(source.in_(list(views)))
@@ -67,20 +58,20 @@ async def render(db: Connection, kind: Kind[Any], page: Sequence[ResourceRow]) -
             links[row_id, name][related_id] = None
     for row_id, view in views.items():
         view |= {name: [{"id": link} for link in links[row_id, name]] for name, _, _ in relations}
-        if kind is POOL:
-            del view[MONITOR.plural]
-            view["healthmonitor_id"] = next(iter(links[row_id, MONITOR.plural]), None)
+        if kind is kinds.POOL:
+            del view[kinds.MONITOR.plural]
+            view["healthmonitor_id"] = next(iter(links[row_id, kinds.MONITOR.plural]), None)
     return list(views.values())
 
 
-async def expand(db: Connection, kind: Kind[Any], view: JsonObject) -> JsonObject:
+async def expand(db: Connection, kind: kinds.Kind[Any], view: JsonObject) -> JsonObject:
     """Return a view with its descendants in full, as the response to a load balancer's creation."""
-    for child in CHILDREN.get(kind, ()):
+    for child in kinds.CHILDREN.get(kind, ()):
         child_rows = await rows.filter_in(
             db, child.table, f"{kind.name}_id", [view["id"]], "created_us", "id"
         )
         children = [await expand(db, child, item) for item in await render(db, child, child_rows)]
-        if child is MONITOR:
+        if child is kinds.MONITOR:
             view[child.key] = children[0] if children else None
         else:
             view[child.plural] = children
@@ -97,7 +88,9 @@ def status_tree(tree: Tree) -> JsonObject:
     """Return the statuses of a load balancer's listeners and of the resources below them."""
     pools = {row["id"]: _status(row) | {"members": []} for row in tree.pools}
     for member in tree.members:
-        pools[member["pool_id"]][MEMBER.plural].append(_status(member, "address", "protocol_port"))
+        pools[member["pool_id"]][kinds.MEMBER.plural].append(
+            _status(member, "address", "protocol_port")
+        )
     for monitor in tree.healthmonitors:
         pools[monitor["pool_id"]]["health_monitor"] = _status(monitor, "type")
     listeners = []
@@ -119,7 +112,7 @@ def status_tree(tree: Tree) -> JsonObject:
             for policy in policies
         ]
         listeners.append(view)
-    return {BALANCER.key: _status(tree.loadbalancer) | {"listeners": listeners}}
+    return {kinds.BALANCER.key: _status(tree.loadbalancer) | {"listeners": listeners}}
 
 
 def _status(row: Mapping[str, object], *extra: str) -> JsonObject:

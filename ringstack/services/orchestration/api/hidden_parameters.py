@@ -22,11 +22,7 @@ from core.sql.database import Connection
 from ringstack.services.orchestration.admin_rights import hides_values_from
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.fault import TemplateFault
-from ringstack.services.orchestration.tables.documents import (
-    ExportedResource,
-    StackExport,
-    StoredDefinition,
-)
+from ringstack.services.orchestration.tables import documents
 from ringstack.services.orchestration.tables.resource import ResourceRow
 from ringstack.services.orchestration.tables.stack import StackRow
 from ringstack.services.orchestration.template import masking
@@ -162,7 +158,7 @@ def _templates(files: Mapping[str, str]) -> Iterator[tuple[str, dict[str, Any]]]
             yield name, load_document(files[name])
 
 
-def nested_hidden_defaults(definition: StoredDefinition) -> dict[str, Any]:
+def nested_hidden_defaults(definition: documents.StoredDefinition) -> dict[str, Any]:
     """Return the `parameter_defaults` that nested templates declare as hidden.
 
     This can be slow for large inputs.
@@ -177,7 +173,7 @@ def nested_hidden_defaults(definition: StoredDefinition) -> dict[str, Any]:
     }
 
 
-def definition_for_member(definition: StoredDefinition) -> StoredDefinition:
+def definition_for_member(definition: documents.StoredDefinition) -> documents.StoredDefinition:
     """Return an administrator's stack definition without hidden values.
 
     This includes values hidden by nested templates. It can be slow for large inputs.
@@ -185,7 +181,7 @@ def definition_for_member(definition: StoredDefinition) -> StoredDefinition:
     return without_hidden(definition, nested_hidden_defaults(definition))
 
 
-def export_for_member(exported: StackExport) -> StackExport:
+def export_for_member(exported: documents.StackExport) -> documents.StackExport:
     """Mask an export or snapshot of an administrator's stack for a member.
 
     This can be slow for large inputs.
@@ -199,8 +195,8 @@ def export_for_member(exported: StackExport) -> StackExport:
 
 
 def _mask_resources(
-    resources: dict[str, ExportedResource], secrets: masking.SecretMatcher
-) -> dict[str, ExportedResource]:
+    resources: dict[str, documents.ExportedResource], secrets: masking.SecretMatcher
+) -> dict[str, documents.ExportedResource]:
     masked = {name: resource.copy() for name, resource in resources.items()}
     for resource in masked.values():
         resource["metadata"] = mask_values(resource["metadata"])

@@ -21,18 +21,9 @@ from core.json_types import JsonObject
 from core.sql.table import Partial
 from ringstack.services.orchestration import abandon_adopt, custom_constraints, quota, restore
 from ringstack.services.orchestration.admin_rights import contributing_admins, hides_values_from
-from ringstack.services.orchestration.api import hidden_parameters, view
+from ringstack.services.orchestration.api import hidden_parameters, stack_access, view
 from ringstack.services.orchestration.api.consoles import with_console_urls
 from ringstack.services.orchestration.api.lookup import find_stack, require_own_project, stack_owner
-from ringstack.services.orchestration.api.stack_access import (
-    change_owner,
-    check_not_in_progress,
-    check_updatable,
-    masked_error,
-    new_owner_columns,
-    require_unrestricted,
-    visible_export,
-)
 from ringstack.services.orchestration.api.stack_definition import (
     definition_to_store,
     requested_definition,
@@ -58,15 +49,11 @@ from ringstack.services.orchestration.tables.stack import StackRow
 from ringstack.services.orchestration.template.definition import ResolvedTemplate, secrets_of
 from ringstack.services.orchestration.template.masking import HIDDEN
 from ringstack.services.orchestration.template.parameters import check_immutable
-from ringstack.services.orchestration.validation import preview
+from ringstack.services.orchestration.validation import preview, preview_nested
 from ringstack.services.orchestration.validation.outline import (
     PLACEHOLDER_ID,
     ResourceBudget,
     outline,
-)
-from ringstack.services.orchestration.validation.preview_nested import (
-    check_update_supported,
-    preview_tree,
 )
 
 NAME = re.compile(r"[a-zA-Z][a-zA-Z0-9_.-]{0,254}")
@@ -170,7 +157,7 @@ class Stacks(Handlers):
     ) -> tuple[StackRow, ResolvedTemplate]:
         """Return a validated new stack row and its resolved template. Raises Fault 400."""
         require_own_project(call)
-        require_unrestricted(call)
+        stack_access.require_unrestricted(call)
         identity = call.identity
         name = body.get("stack_name", "")
         if not NAME.fullmatch(name):
@@ -284,7 +271,7 @@ class Stacks(Handlers):
                 await definition_to_store(self._service, call, requested, resolved), exported
             )
         except TemplateFault as error:
-            raise await self._service.offload(masked_error, call, row, error) from None
+            raise await self._service.offload(stack_access.masked_error, call, row, error) from None
 
     async def preview_update(self, call: ApiRequest) -> dict[str, Any]:
         """Return the effect of an update on each resource.
@@ -293,11 +280,11 @@ class Stacks(Handlers):
         """
         # With `converge`, other services are queried, as in a real update.
         if call.body_as(StackBody).get("converge"):
-            require_unrestricted(call)
+            stack_access.require_unrestricted(call)
         async with self._database.read() as db:
             row = await find_stack(db, call)
             resource_rows = await stacks.list_resources(db, row["id"])
-            owner_columns = await new_owner_columns(self._service, db, call, row)
+            owner_columns = await stack_access.new_owner_columns(self._service, db, call, row)
             is_withheld = await hidden_parameters.must_withhold(db, call, row)
         if row["deleted_us"]:
             raise stacks.not_found(row["id"])
@@ -309,11 +296,11 @@ class Stacks(Handlers):
                 "action": stacks.UPDATE,
                 "definition": change.definition,
             }
-            top_level, *nested_levels = await preview_tree(
+            top_level, *nested_levels = await preview_nested.preview_tree(
                 self._service, updated_row, ResourceBudget()
             )
         except Refused as error:
-            raise await self._service.offload(masked_error, call, row, error) from None
+            raise await self._service.offload(stack_access.masked_error, call, row, error) from None
         resource_changes = await self._service.offload(view.masked_changes, top_level)
         for level in nested_levels if call.query.flag("show_nested") else ():
             location = {"stack_name": level.stack_name, "parent_resource": level.parent_resource}
@@ -328,12 +315,12 @@ class Stacks(Handlers):
 
     async def update(self, call: ApiRequest) -> ApiResponse:
         """Start a stack update, storing the previous definition for rollback."""
-        require_unrestricted(call)
+        stack_access.require_unrestricted(call)
         async with self._database.read() as db:
             row = await find_stack(db, call)
-            check_updatable(row)
+            stack_access.check_updatable(row)
             resource_rows = await stacks.list_resources(db, row["id"])
-            owner_columns = await new_owner_columns(self._service, db, call, row)
+            owner_columns = await stack_access.new_owner_columns(self._service, db, call, row)
         change = await self._requested_change(call, row, resource_rows)
         try:
             updated: StackRow = {
@@ -342,12 +329,12 @@ class Stacks(Handlers):
                 "action": stacks.UPDATE,
                 "definition": change.definition,
             }
-            await check_update_supported(self._service, updated)
+            await preview_nested.check_update_supported(self._service, updated)
         except TemplateFault as error:
-            raise await self._service.offload(masked_error, call, row, error) from None
+            raise await self._service.offload(stack_access.masked_error, call, row, error) from None
         async with self._database.write() as db:
             before, row = row, await find_stack(db, call)
-            supersedes = check_updatable(row)
+            supersedes = stack_access.check_updatable(row)
             previous = (
                 row["previous_definition"]
                 if supersedes and row["previous_definition"]
@@ -379,13 +366,13 @@ class Stacks(Handlers):
             grown_bytes = quota.size_of(change.definition) - row["summary"].get("bytes", 0)
             if grown_bytes > 0:
                 await quota.check(db, row["project_id"], grown_bytes)
-            await change_owner(self._service, db, call, row)
+            await stack_access.change_owner(self._service, db, call, row)
             await stacks.start_action(db, self._service, row, action, columns)
         return ApiResponse(None)
 
     async def delete(self, call: ApiRequest) -> None:
         """Start deleting a stack and its resources, superseding any action in progress."""
-        require_unrestricted(call)
+        stack_access.require_unrestricted(call)
         async with self._database.write() as db:
             row = await find_stack(db, call)
             if row["deleted_us"]:
@@ -400,7 +387,7 @@ class Stacks(Handlers):
                 await snapshots.end(
                     db, self._service, row, stacks.FAILED, "the stack is being deleted"
                 )
-            await change_owner(self._service, db, call, row)
+            await stack_access.change_owner(self._service, db, call, row)
             await stacks.start_action(db, self._service, row, stacks.DELETE, columns)
 
     async def export(self, call: ApiRequest) -> JsonObject:
@@ -409,23 +396,23 @@ class Stacks(Handlers):
             row = await find_stack(db, call)
             exported = await abandon_adopt.export_stack(db, row)
             is_withheld = await hidden_parameters.may_derive_from_hidden(db, call, row)
-        visible = await self._service.offload(visible_export, call, row, exported)
+        visible = await self._service.offload(stack_access.visible_export, call, row, exported)
         parts = ("template", "environment") if is_withheld else ()
         return visible | {part: hidden_parameters.mask_values(visible[part]) for part in parts}
 
     async def abandon(self, call: ApiRequest) -> JsonObject:
         """Export the stack and delete it, leaving its physical resources in place."""
-        require_unrestricted(call)
+        stack_access.require_unrestricted(call)
         async with self._database.write() as db:
             row = await find_stack(db, call)
-            check_not_in_progress(row)
+            stack_access.check_not_in_progress(row)
             if row["owner_id"] is not None:
                 message = f"{row['name']} is a nested stack: abandon the root stack instead"
                 raise StackFault(409, "ActionInProgress", message)
             await exports.check_not_imported(db, row)
             exported = await abandon_adopt.export_stack(db, row)
             await abandon_adopt.abandon_stack(db, self._service, row)
-        return await self._service.offload(visible_export, call, row, exported)
+        return await self._service.offload(stack_access.visible_export, call, row, exported)
 
     async def template(self, call: ApiRequest) -> Any:
         """Return the stack's template."""

@@ -22,6 +22,7 @@ from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
+from ringstack.services.orchestration import fault
 from ringstack.services.orchestration.admin_rights import admins_of
 from ringstack.services.orchestration.cloudformation import change_sets
 from ringstack.services.orchestration.db import exports, snapshots, stacks
@@ -54,11 +55,6 @@ from ringstack.services.orchestration.engine.resource_state import (
 )
 from ringstack.services.orchestration.engine.resource_updater import ResourceUpdater
 from ringstack.services.orchestration.engine.stack_actions import StackActionPass
-from ringstack.services.orchestration.fault import (
-    PROGRAMMING_ERRORS,
-    TemplateFault,
-    report_internal_error,
-)
 from ringstack.services.orchestration.purge import retained_definition
 from ringstack.services.orchestration.resources import creation_policy
 from ringstack.services.orchestration.resources.base import NeedsAdmin, ResourceType
@@ -309,8 +305,8 @@ class ConvergePass(ReconcilePass):
             await self.set_resource_status(row, status=FAILED, reason=error.message)
         except Unavailable as error:
             log.info("%s of %s: %s", row["name"], self.stack["name"], error.message)
-        except PROGRAMMING_ERRORS as error:
-            reason = report_internal_error(error, self.stack["id"])
+        except fault.PROGRAMMING_ERRORS as error:
+            reason = fault.report_internal_error(error, self.stack["id"])
             await self.set_resource_status(row, status=FAILED, reason=reason)
 
     # -- Deletion ---------------------------------------------------------------------------------
@@ -506,7 +502,7 @@ class ConvergePass(ReconcilePass):
             export_values = {name: None if value is UNKNOWN else value for name, value in exported}
             async with self.transaction() as db:
                 export_error = await exports.publish(db, self.service, self.stack, export_values)
-        except TemplateFault as error:
+        except fault.TemplateFault as error:
             export_error = error.message
         if export_error:
             await self._set_stack_status(FAILED, export_error)

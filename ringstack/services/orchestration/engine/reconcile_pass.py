@@ -17,13 +17,9 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
+from ringstack.services.orchestration import fault
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.db.stacks import FAILED, RESOURCES
-from ringstack.services.orchestration.fault import (
-    PROGRAMMING_ERRORS,
-    TemplateFault,
-    report_internal_error,
-)
 from ringstack.services.orchestration.resources.base import ResourceContext
 from ringstack.services.orchestration.service import Service
 from ringstack.services.orchestration.tables.resource import ResourceRow
@@ -73,11 +69,11 @@ class ReconcilePass:
             try:
                 await self.reconcile(resource_rows)
             # An older release may have accepted this template.
-            except TemplateFault as error:
+            except fault.TemplateFault as error:
                 secrets = self.stack["definition"].get("secrets") or ()
                 await self.abort(without_secrets(error.message, secrets))
-            except PROGRAMMING_ERRORS as error:
-                await self.abort(report_internal_error(error, self.stack["id"]))
+            except fault.PROGRAMMING_ERRORS as error:
+                await self.abort(fault.report_internal_error(error, self.stack["id"]))
         except Superseded:
             return True
         return self.made_progress

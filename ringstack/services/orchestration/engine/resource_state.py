@@ -4,15 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ringstack.services.orchestration.db.stacks import (
-    COMPLETE,
-    DELETE,
-    FAILED,
-    IN_PROGRESS,
-    RETIRED_DEPENDENCIES,
-    UPDATE,
-    UPDATE_REJECTED,
-)
+from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.resources.registry import stored_type
 from ringstack.services.orchestration.tables.resource import ResourceRow
 
@@ -23,7 +15,7 @@ def dependencies_of(row: ResourceRow) -> set[str]:
     For a nested stack, this includes the dependencies of its retired resources, which an update has
     replaced or removed but not yet deleted.
     """
-    return {*row["requires"], *row["data"].get(RETIRED_DEPENDENCIES, ())}
+    return {*row["requires"], *row["data"].get(stacks.RETIRED_DEPENDENCIES, ())}
 
 
 def unused_associations(
@@ -48,10 +40,10 @@ def failed_resources(resources: Iterable[ResourceRow], revision: int) -> list[Re
     """Return the resources that failed, or whose update was rejected, in stack `revision`."""
     failed: list[ResourceRow] = []
     for row in resources:
-        rejected_in, reason = row["data"].get(UPDATE_REJECTED, (None, ""))
+        rejected_in, reason = row["data"].get(stacks.UPDATE_REJECTED, (None, ""))
         if rejected_in == revision:
             failed.append({**row, "reason": reason})
-        elif row["status"] == FAILED and row["revision"] == revision:
+        elif row["status"] == stacks.FAILED and row["revision"] == revision:
             failed.append(row)
     return failed
 
@@ -81,18 +73,22 @@ def is_converged(row: ResourceRow, revision: int) -> bool:
     The resources that depend on it can then start.
     """
     return (
-        row["status"] == COMPLETE and row["revision"] == revision and not is_paused(row, revision)
+        row["status"] == stacks.COMPLETE
+        and row["revision"] == revision
+        and not is_paused(row, revision)
     )
 
 
 def is_partly_updated(row: ResourceRow) -> bool:
     """Return True if an update failed on a resource that physically exists."""
-    return (row["action"], row["status"]) == (UPDATE, FAILED) and row["physical_id"] is not None
+    return (row["action"], row["status"]) == (stacks.UPDATE, stacks.FAILED) and row[
+        "physical_id"
+    ] is not None
 
 
 def is_deleting(row: ResourceRow) -> bool:
     """Return True if the deletion of a resource is in progress."""
-    return bool(row["action"] == DELETE and row["status"] == IN_PROGRESS)
+    return bool(row["action"] == stacks.DELETE and row["status"] == stacks.IN_PROGRESS)
 
 
 def is_in_progress(row: ResourceRow | None, revision: int) -> bool:
@@ -101,8 +97,8 @@ def is_in_progress(row: ResourceRow | None, revision: int) -> bool:
     If the resource type only waits (`only_waits`), such as a wait condition, an operation from an
     earlier stack revision does not count. A deletion always counts.
     """
-    if row is None or row["status"] != IN_PROGRESS:
+    if row is None or row["status"] != stacks.IN_PROGRESS:
         return False
-    if row["action"] == DELETE:
+    if row["action"] == stacks.DELETE:
         return True
     return row["revision"] == revision or not stored_type(row).only_waits

@@ -13,7 +13,7 @@ from core.errors import NotFound, Refused, Unavailable
 from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.table import Partial
-from ringstack.services.orchestration import abandon_adopt, restore
+from ringstack.services.orchestration import abandon_adopt, fault, restore
 from ringstack.services.orchestration.admin_rights import admins_of
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.db.stacks import (
@@ -39,28 +39,15 @@ from ringstack.services.orchestration.engine.resource_state import (
     is_partly_updated,
 )
 from ringstack.services.orchestration.engine.stack_actions import drifted_properties, exists
-from ringstack.services.orchestration.fault import (
-    PROGRAMMING_ERRORS,
-    TemplateFault,
-    report_internal_error,
-)
 from ringstack.services.orchestration.resources import (
     creation_policy,
     ec2_tags,
     ignored_changes,
     references,
+    registry,
 )
 from ringstack.services.orchestration.resources.base import IN_PLACE, ResourceContext, ResourceType
 from ringstack.services.orchestration.resources.nested import NestedStack
-from ringstack.services.orchestration.resources.registry import (
-    UnsupportedUpdate,
-    check_external,
-    check_supported,
-    is_broken,
-    plan_update,
-    resolve_resource,
-    stored_type,
-)
 from ringstack.services.orchestration.restore import MARK
 from ringstack.services.orchestration.tables.documents import RestoreOrder
 from ringstack.services.orchestration.tables.resource import ResourceRow, blank_resource
@@ -99,7 +86,7 @@ class ResourceUpdater:
         async with self._service.database.read() as db:
             count = await rows.count(db, RESOURCES, *in_other_stacks, *is_live)
         if count + len(resolved.resources) > RESOURCES_MAX:
-            raise TemplateFault(TOO_MANY_RESOURCES, kind="RequestLimitExceeded")
+            raise fault.TemplateFault(TOO_MANY_RESOURCES, kind="RequestLimitExceeded")
 
     def _in_tree(self) -> sa.ColumnElement[bool]:
         """Return a condition that matches the resources of the whole stack tree."""
@@ -116,10 +103,10 @@ class ResourceUpdater:
         desired = self._new_row(definition, type_name, resolved.dependencies[name])
         try:
             type_name, resource_type, properties = await self._service.offload(
-                resolve_resource, resolved, name
+                registry.resolve_resource, resolved, name
             )
             if row is not None:
-                check_external(type_name, row)
+                registry.check_external(type_name, row)
             desired["resolved_type"] = type_name
             location = f"resources.{name}.metadata"
             desired["metadata"] = await self._service.offload(
@@ -140,9 +127,9 @@ class ResourceUpdater:
             await self._record_failure(desired, row, resolved.without_hidden(error.message))
         except Unavailable as error:
             log.info("%s of %s waits: %s", name, self._stack["name"], error.message)
-        except PROGRAMMING_ERRORS as error:
+        except fault.PROGRAMMING_ERRORS as error:
             await self._record_failure(
-                desired, row, report_internal_error(error, self._stack["id"])
+                desired, row, fault.report_internal_error(error, self._stack["id"])
             )
 
     async def _create_or_update(
@@ -168,7 +155,9 @@ class ResourceUpdater:
         compared = properties
         if self._stack["action"] == ROLLBACK:
             compared = resource_type.rollback_properties(row["properties"], properties)
-        in_place, changes = plan_update(row, type_name, compared, unchanged | live, restored)
+        in_place, changes = registry.plan_update(
+            row, type_name, compared, unchanged | live, restored
+        )
         # The hook applies even if nothing changes.
         if await is_paused_by_hook(self._pass, "pre-update", desired, row):
             return
@@ -182,13 +171,14 @@ class ResourceUpdater:
         # A failed update may have retired a resource with exactly this definition. Drift does not
         # count as a difference, or two drifted resources would be exchanged in every pass.
         differs = (
-            self._retired[name] and plan_update(row, type_name, properties, unchanged, restored)[1]
+            self._retired[name]
+            and registry.plan_update(row, type_name, properties, unchanged, restored)[1]
         )
         if differs and await self._reinstate(desired, row, restored, exact=True):
             return
         try:
-            check_supported(name, desired["type"], changes, properties)
-        except UnsupportedUpdate as error:
+            registry.check_supported(name, desired["type"], changes, properties)
+        except registry.UnsupportedUpdate as error:
             await self._reject(row, error.message)
             return
         if row["data"].get(PORTS_RELEASED):
@@ -272,7 +262,7 @@ class ResourceUpdater:
         if not exists(row) and not is_partly_updated(row):
             return False
         try:
-            await stored_type(row).live_properties(self._pass.context_for(row))
+            await registry.stored_type(row).live_properties(self._pass.context_for(row))
         except NotFound as error:
             await self._pass.set_resource_status(
                 row, action=CHECK, status=FAILED, reason=error.message
@@ -310,7 +300,7 @@ class ResourceUpdater:
         """
         if row["physical_id"] is None:
             return True
-        resource_type = stored_type(row)
+        resource_type = registry.stored_type(row)
         try:
             async with self._pass.transaction() as db:
                 if await resource_type.release_for_replacement(self._pass.context_for(row)):
@@ -321,7 +311,7 @@ class ResourceUpdater:
                     await rows.update(
                         db, RESOURCES, row["id"], {"data": {**data, PORTS_RELEASED: True}}
                     )
-                elif not is_broken(row):
+                elif not registry.is_broken(row):
                     columns: Partial[ResourceRow] = {
                         "action": CHECK,
                         "status": FAILED,
@@ -465,7 +455,7 @@ class ResourceUpdater:
                 desired |= failed
                 await rows.insert(db, RESOURCES, desired)
             else:
-                keeps_action = is_broken(row) or row["action"] == INIT
+                keeps_action = registry.is_broken(row) or row["action"] == INIT
                 failed["action"] = row["action"] if keeps_action else UPDATE
                 desired = {**row, **failed}
                 await rows.update(db, RESOURCES, row["id"], failed)

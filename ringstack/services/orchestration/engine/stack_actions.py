@@ -23,13 +23,8 @@ from ringstack.services.orchestration.db.stacks import (
 )
 from ringstack.services.orchestration.engine.reconcile_pass import ReconcilePass, failure_message
 from ringstack.services.orchestration.fault import PROGRAMMING_ERRORS, report_internal_error
+from ringstack.services.orchestration.resources import registry
 from ringstack.services.orchestration.resources.base import NeedsAdmin, ResourceContext
-from ringstack.services.orchestration.resources.registry import (
-    is_broken,
-    is_same_type,
-    resource_type_of,
-    stored_type,
-)
 from ringstack.services.orchestration.tables.resource import ResourceRow
 from ringstack.services.orchestration.tables.stack import StackRow
 from ringstack.services.orchestration.template.definition import ResolvedTemplate
@@ -111,7 +106,7 @@ class StackActionPass(ReconcilePass):
         try:
             async with self.transaction() as db:
                 context = self.context_for(await self.reload(db, row))
-                await stored_type(row).start_action(context, columns["action"])
+                await registry.stored_type(row).start_action(context, columns["action"])
                 columns["data"] = context.data
                 await rows.update(db, RESOURCES, row["id"], columns)
                 await stacks.record_event(db, self.service, self.stack, {**row, **columns})
@@ -127,7 +122,9 @@ class StackActionPass(ReconcilePass):
 
     async def _poll_action(self, row: ResourceRow) -> None:
         try:
-            if await stored_type(row).check_action_complete(self.context_for(row), row["action"]):
+            if await registry.stored_type(row).check_action_complete(
+                self.context_for(row), row["action"]
+            ):
                 unmarked = {"marked": False} if row["data"].get("marked") else None
                 await self.set_resource_status(row, status=COMPLETE, extra_data=unmarked)
         except Refused as error:
@@ -162,10 +159,10 @@ async def drifted_properties(
         NotFound: The resource no longer exists.
     """
     row = context.row
-    should_query = resolved.converges and exists(row) and not is_broken(row)
-    should_query = should_query and is_same_type(row["resolved_type"], type_name)
+    should_query = resolved.converges and exists(row) and not registry.is_broken(row)
+    should_query = should_query and registry.is_same_type(row["resolved_type"], type_name)
     return (
-        await resource_type_of(type_name, row["name"]).live_properties(context)
+        await registry.resource_type_of(type_name, row["name"]).live_properties(context)
         if should_query
         else {}
     )

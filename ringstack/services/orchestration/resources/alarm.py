@@ -8,15 +8,12 @@ from urllib.parse import urlencode
 
 from ringstack.services.orchestration.db.stacks import RESUME, SUSPEND
 from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.resources import rest_resource
 from ringstack.services.orchestration.resources.base import (
     IN_PLACE,
     Property,
     ResourceContext,
     ResourceType,
-)
-from ringstack.services.orchestration.resources.rest_resource import (
-    RestResource,
-    service_attributes,
 )
 
 COMPARISONS = ("le", "ge", "eq", "lt", "gt", "ne")
@@ -54,14 +51,14 @@ def _queue_action(queue: str) -> str:
     return f"trust+zaqar://?{urlencode({'queue_name': queue})}"
 
 
-class Alarm(RestResource):
+class Alarm(rest_resource.RestResource):
     """Base class for Aodh alarms. The properties in `rule` form the alarm's rule."""
 
     path = "/alarming/v2/alarms"
     singular = "alarm"
     alarm_type: ClassVar[str]
     rule: ClassVar[Mapping[str, Property]]
-    attributes: ClassVar = service_attributes("state", "state_reason", "show")
+    attributes: ClassVar = rest_resource.service_attributes("state", "state_reason", "show")
 
     def build_rule(self, values: Mapping[str, Any]) -> Any:
         """Build the alarm's rule from its properties."""

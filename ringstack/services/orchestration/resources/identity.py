@@ -11,16 +11,13 @@ from typing import Any, ClassVar
 
 from core.errors import NotFound
 from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.resources import rest_resource
 from ringstack.services.orchestration.resources.base import (
     IN_PLACE,
     REPLACE,
     UNSUPPORTED,
     Property,
     ResourceContext,
-)
-from ringstack.services.orchestration.resources.rest_resource import (
-    RestResource,
-    service_attributes,
 )
 from ringstack.services.orchestration.template.hot import section
 from ringstack.services.orchestration.template.resolver import UNKNOWN
@@ -35,7 +32,7 @@ DOMAIN = Property(default="default", change=UNSUPPORTED, refers="domain")
 ROLES = Property("list", default=[], change=IN_PLACE, description="role, with project or domain")
 
 
-class IdentityResource(RestResource):
+class IdentityResource(rest_resource.RestResource):
     """Base class for Identity API resource types."""
 
     admin_only, update_method = True, "PATCH"
@@ -71,7 +68,7 @@ class Domain(IdentityResource):
 
     path, singular = f"{BASE}/domains", "domain"
     properties: ClassVar = {"name": TEXT, "description": DESCRIPTION, "enabled": ENABLED}
-    attributes: ClassVar = service_attributes("name", "description", "enabled_flag")
+    attributes: ClassVar = rest_resource.service_attributes("name", "description", "enabled_flag")
 
     async def remove(self, context: ResourceContext) -> None:
         """Disable and then delete the domain, because an enabled one cannot be deleted."""
@@ -93,7 +90,7 @@ class Project(IdentityResource):
         "parent": Property(change=REPLACE, refers="project"),
         "tags": Property("list", default=[], change=IN_PLACE),
     }
-    attributes: ClassVar = service_attributes(
+    attributes: ClassVar = rest_resource.service_attributes(
         "name", "domain_id", "parent_id", "enabled", "enabled_flag", "is_domain"
     )
 
@@ -103,7 +100,7 @@ class Role(IdentityResource):
 
     path, singular = f"{BASE}/roles", "role"
     properties: ClassVar = {"name": TEXT, "domain": Property(change=REPLACE, refers="domain")}
-    attributes: ClassVar = service_attributes("name", "domain_id")
+    attributes: ClassVar = rest_resource.service_attributes("name", "domain_id")
 
 
 class Region(IdentityResource):
@@ -230,7 +227,7 @@ class Group(RoleAssignee):
         "description": DESCRIPTION,
         "roles": ROLES,
     }
-    attributes: ClassVar = service_attributes("name", "domain_id")
+    attributes: ClassVar = rest_resource.service_attributes("name", "domain_id")
 
 
 class User(RoleAssignee):
@@ -248,7 +245,7 @@ class User(RoleAssignee):
         "groups": Property("list", default=[], change=IN_PLACE),
         "roles": ROLES,
     }
-    attributes: ClassVar = service_attributes(
+    attributes: ClassVar = rest_resource.service_attributes(
         "name", "domain_id", "default_project_id", "enabled", "enabled_flag", "password_expires_at"
     )
 

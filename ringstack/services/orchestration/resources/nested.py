@@ -40,6 +40,7 @@ from ringstack.services.orchestration.resources.nested_members import (
 from ringstack.services.orchestration.resources.update_policy import BATCH, ROLLING, batch_size
 from ringstack.services.orchestration.tables.resource import ResourceRow
 from ringstack.services.orchestration.tables.stack import StackRef, StackRow
+from ringstack.services.orchestration.template import hot, resolver
 from ringstack.services.orchestration.template.definition import (
     MEMBERS,
     MORE_ATTRIBUTES_LATER,
@@ -49,20 +50,7 @@ from ringstack.services.orchestration.template.definition import (
     secrets_of,
 )
 from ringstack.services.orchestration.template.environment import Environment
-from ringstack.services.orchestration.template.hot import (
-    SUGGESTION_PREFIX,
-    VERSION_KEY,
-    VERSIONS,
-    load_document,
-    section,
-)
 from ringstack.services.orchestration.template.languages import parse_template
-from ringstack.services.orchestration.template.resolver import (
-    RESULT_CHARS_MAX,
-    UNKNOWN,
-    has_unknown,
-    json_size,
-)
 from ringstack.services.orchestration.template.yaql_client import YaqlEvaluator
 
 GROUP_SIZE_MAX = 1000
@@ -108,7 +96,7 @@ class NestedStack(ResourceType):
     def disruption(self, after: Mapping[str, Any], changed: Collection[str]) -> Disruption | None:
         """Return "unknown" if the nested stack's update cannot be previewed."""
         del changed
-        return "unknown" if has_unknown(after) else None
+        return "unknown" if resolver.has_unknown(after) else None
 
     async def prepare_create(self, context: ResourceContext) -> None:
         """Validate the nested template and its constraints. Raises TemplateFault."""
@@ -272,9 +260,9 @@ class NestedStack(ResourceType):
     ) -> JsonObject:
         """Mark all attributes as unknown, for previews that skip the nested stack."""
         del after, changed
-        return dict.fromkeys(current_attributes.keys() - {OUTPUT_ERRORS, MEMBERS}, UNKNOWN) | {
-            MORE_ATTRIBUTES_LATER: True
-        }
+        return dict.fromkeys(
+            current_attributes.keys() - {OUTPUT_ERRORS, MEMBERS}, resolver.UNKNOWN
+        ) | {MORE_ATTRIBUTES_LATER: True}
 
     def predict_attributes(
         self, context: ResourceContext, resolved: ResolvedTemplate
@@ -351,7 +339,7 @@ class InlineStack(NestedStack):
             if name != "region_name":
                 raise TemplateFault(f"{name} is not supported", "context", kind="NotSupported")
         requested_region = context.get("region_name") if isinstance(context, dict) else None
-        if requested_region not in (None, UNKNOWN, region):
+        if requested_region not in (None, resolver.UNKNOWN, region):
             text = (
                 f'Cannot establish connection to Heat endpoint at region "{requested_region}" '
                 f'due to "public endpoint for orchestration service in {requested_region} '
@@ -359,10 +347,10 @@ class InlineStack(NestedStack):
             )
             raise TemplateFault(text, kind="NotSupported")
         try:
-            if properties["template"] is not UNKNOWN:
-                parse_template(load_document(properties["template"]))
+            if properties["template"] is not resolver.UNKNOWN:
+                parse_template(hot.load_document(properties["template"]))
         except TemplateFault as error:
-            reason = error.message.partition(SUGGESTION_PREFIX)[0]
+            reason = error.message.partition(hot.SUGGESTION_PREFIX)[0]
             text = (
                 f'Failed validating stack template using Heat endpoint at region "{region}" '
                 f'due to "ERROR: {reason}"'
@@ -377,7 +365,7 @@ class InlineStack(NestedStack):
         """Build the nested stack's definition from `template` and `parameters`."""
         values = context.properties
         return self._build_definition(
-            context, load_document(values["template"]), values["parameters"]
+            context, hot.load_document(values["template"]), values["parameters"]
         )
 
     def sample_definition(self, context: ResourceContext) -> StackDefinition | None:
@@ -385,7 +373,7 @@ class InlineStack(NestedStack):
         values = context.properties
         return (
             None
-            if UNKNOWN in (values["template"], values["parameters"])
+            if resolver.UNKNOWN in (values["template"], values["parameters"])
             else self.nested_definition(context)
         )
 
@@ -423,7 +411,7 @@ class TemplateResource(NestedStack):
 
         As in Heat, null means the parameter's default, or else its type's empty value.
         """
-        template = load_document(self.template_text(context))
+        template = hot.load_document(self.template_text(context))
         values = self.parameter_values(context)
         if nulls := [key for key, value in context.properties.items() if value is None]:
             declared = parse_template(template).parameters
@@ -480,7 +468,7 @@ class ResourceGroup(NestedStack):
     def member_definitions(self, context: ResourceContext) -> dict[str, Any]:
         """Return the member definitions by name."""
         count, definition, index_var, removed = self.member_spec(context)
-        if count * json_size(definition) > RESULT_CHARS_MAX:
+        if count * resolver.json_size(definition) > resolver.RESULT_CHARS_MAX:
             raise Refused("Refused", f"{count} members produce too much data for one template")
         numbers = (str(number) for number in itertools.count() if str(number) not in removed)
         names = list(itertools.islice(numbers, count))
@@ -509,7 +497,7 @@ class ResourceGroup(NestedStack):
     def _group_definition(
         self, context: ResourceContext, resources: dict[str, Any]
     ) -> StackDefinition:
-        version = context.stack["definition"]["template"].get(VERSION_KEY, VERSIONS[-1])
+        version = context.stack["definition"]["template"].get(hot.VERSION_KEY, hot.VERSIONS[-1])
         return self._build_definition(
             context, {"heat_template_version": version, "resources": resources}, {}
         )
@@ -520,7 +508,7 @@ class ResourceGroup(NestedStack):
         Raises Refused for an invalid count.
         """
         values = context.properties
-        if any(values.get(name) is UNKNOWN for name in SIZE_PROPERTIES):
+        if any(values.get(name) is resolver.UNKNOWN for name in SIZE_PROPERTIES):
             return {}
         count, definition, index_var, _ = self.member_spec(context)
         return {"0": substitute_index(definition, index_var, "0")} if count else {}
@@ -530,8 +518,8 @@ class ResourceGroup(NestedStack):
         resolved_examples = {
             name: example
             for name, example in self.sample_members(context).items()
-            if example is not UNKNOWN
-            and not has_unknown(
+            if example is not resolver.UNKNOWN
+            and not resolver.has_unknown(
                 [example[part] for part in example.keys() - {"properties", "metadata"}]
             )
         }
@@ -576,7 +564,9 @@ class ResourceGroup(NestedStack):
         members, before = resolved_members(resolved), context.row["attributes"]
         refs = {name: resolved.reference(name) for name in resolved.resources}
         predicted = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
-        inherited = before if members == before.get(MEMBERS) else dict.fromkeys(before, UNKNOWN)
+        inherited = (
+            before if members == before.get(MEMBERS) else dict.fromkeys(before, resolver.UNKNOWN)
+        )
         return {
             **inherited,
             **predicted,
@@ -594,7 +584,7 @@ class ResourceGroup(NestedStack):
 
 def outputs_in(text: str) -> set[str]:
     """Return the output names in a template's text. Raises TemplateFault."""
-    return set(section(load_document(text).get("outputs"), "outputs"))
+    return set(hot.section(hot.load_document(text).get("outputs"), "outputs"))
 
 
 TEMPLATE_RESOURCE = TemplateResource()

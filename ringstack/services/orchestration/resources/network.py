@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 
 from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.resources import rest_resource
 from ringstack.services.orchestration.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -19,10 +20,6 @@ from ringstack.services.orchestration.resources.base import (
     not_implemented,
     optional_strings,
     replacing,
-)
-from ringstack.services.orchestration.resources.rest_resource import (
-    RestResource,
-    service_attributes,
 )
 
 BASE = "/network/v2.0"
@@ -61,7 +58,7 @@ PORT_PROPERTIES = {  # Properties shared with the ports that a server creates.
 }
 
 
-class NeutronResource(RestResource):
+class NeutronResource(rest_resource.RestResource):
     """Base class for Networking API resource types."""
 
     omitted_properties: ClassVar = frozenset({"value_specs", "tags"})
@@ -175,7 +172,7 @@ class Net(ShareableResource):
     """OS::Neutron::Net: a network."""
 
     path, singular = f"{BASE}/networks", "network"
-    attributes: ClassVar = service_attributes(
+    attributes: ClassVar = rest_resource.service_attributes(
         "admin_state_up",
         "mtu",
         "name",
@@ -227,7 +224,7 @@ class Subnet(NeutronResource):
 
     path, singular = f"{BASE}/subnets", "subnet"
     required_alternatives = (("network", "network_id"),)
-    attributes: ClassVar = service_attributes(
+    attributes: ClassVar = rest_resource.service_attributes(
         "allocation_pools",
         "cidr",
         "dns_nameservers",
@@ -289,7 +286,7 @@ class SubnetPool(ShareableResource):
     """OS::Neutron::SubnetPool: a pool from which subnets get their addresses."""
 
     path, singular = f"{BASE}/subnetpools", "subnetpool"
-    attributes: ClassVar = service_attributes(
+    attributes: ClassVar = rest_resource.service_attributes(
         *("default_prefixlen", "default_quota", "ip_version", "is_default", "max_prefixlen"),
         *("min_prefixlen", "name", "prefixes", "shared", "tenant_id"),
     )
@@ -316,7 +313,7 @@ class Port(NeutronResource):
         {*COMMON_PROPERTIES, "no_fixed_ips", "replacement_policy"}
     )
     required_alternatives = (("network", "network_id"),)
-    attributes: ClassVar = service_attributes(
+    attributes: ClassVar = rest_resource.service_attributes(
         "admin_state_up",
         "allowed_address_pairs",
         "device_id",

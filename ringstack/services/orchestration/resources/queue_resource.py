@@ -12,14 +12,7 @@ from typing import Any
 
 from core.errors import Refused
 from core.sql import rows
-from ringstack.services.orchestration.db.stacks import (
-    ADOPT,
-    CHECK,
-    COMPLETE,
-    CREATE,
-    FAILED,
-    RESOURCES,
-)
+from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.resources.base import ResourceContext, ResourceType
 
 _TYPE_PREFIXES = ("OS::Zaqar::", "AWS::SQS::", "AWS::SNS::")
@@ -42,11 +35,15 @@ async def is_left_by_failed_creation(context: ResourceContext, mark: object) -> 
     That is the case if the stack created it for a resource that never completed. The engine deletes
     such a resource only after its replacement exists, but both need the same name.
     """
-    if context.row["action"] != CREATE or not isinstance(mark, str):
+    if context.row["action"] != stacks.CREATE or not isinstance(mark, str):
         return False
     async with context.service.database.read() as db:
         failed = await rows.filter_by(
-            db, RESOURCES, stack_id=context.stack["id"], action=CREATE, status=FAILED
+            db,
+            stacks.RESOURCES,
+            stack_id=context.stack["id"],
+            action=stacks.CREATE,
+            status=stacks.FAILED,
         )
     # A resource that failed in this operation keeps its name, or a duplicate would hide the error.
     return any(
@@ -72,7 +69,7 @@ def record_dropped(
     `items_of` returns the items of a set of properties. The items of a failed update remain listed.
     """
     key, items = f"dropped_{kind}", set(items_of(context.row["properties"]))
-    if context.row["status"] != COMPLETE:
+    if context.row["status"] != stacks.COMPLETE:
         items.update(context.data.get(key, ()))
     context.data[key] = sorted(items.difference(items_of(context.properties)))
 
@@ -86,7 +83,7 @@ class QueueResource(ResourceType):
 
     async def check_action_complete(self, context: ResourceContext, action: str) -> bool:
         """Return True. On a check action, raise NotFound if the resource is missing."""
-        if action == CHECK:
+        if action == stacks.CHECK:
             await self.live_properties(context)
         return True
 
@@ -126,7 +123,7 @@ class SubscriptionResource(QueueResource):
         """Create, adopt or update the subscription."""
         if context.id == context.row["id"]:
             context.assigned_id = await self.find(context) or await self.subscribe(context)
-        elif context.row["action"] == ADOPT:
+        elif context.row["action"] == stacks.ADOPT:
             await self.live_properties(context)
         else:
             await self.apply_update(context)
@@ -134,7 +131,7 @@ class SubscriptionResource(QueueResource):
 
     async def remove(self, context: ResourceContext) -> None:
         """Record a rejected creation, so that the subscription of a replacement is not deleted."""
-        if (context.row["action"], context.row["status"]) == (CREATE, FAILED):
+        if (context.row["action"], context.row["status"]) == (stacks.CREATE, stacks.FAILED):
             context.data["never_created"] = True
 
     async def is_deleted(self, context: ResourceContext) -> bool:

@@ -6,12 +6,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cache, partial
 from typing import Any, ClassVar
 
-from ringstack.services.orchestration.db.stacks import (
-    CHECK,
-    DELETE_REJECTED,
-    INTERRUPTED_REASONS,
-    RECOVERABLE,
-)
+from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources import (
     alarm,
@@ -118,7 +113,7 @@ class External(ResourceType):
 
     async def start_action(self, context: ResourceContext, action: str) -> None:
         """Verify on a check action that the resource still exists."""
-        if action == CHECK:
+        if action == stacks.CHECK:
             await self.create(context)
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
@@ -394,11 +389,11 @@ def is_broken(row: ResourceRow) -> bool:
     """
     if row["status"] != "FAILED" or row["action"] in {"UPDATE", "SUSPEND", "RESUME", "SNAPSHOT"}:
         return False
-    if row["action"] == "DELETE" and row["data"].get(DELETE_REJECTED):
+    if row["action"] == "DELETE" and row["data"].get(stacks.DELETE_REJECTED):
         return False
     is_stack = row["physical_id"] and isinstance(stored_type(row), nested.NestedStack)
-    has_data = row["action"] == CHECK and (
-        row["reason"] in INTERRUPTED_REASONS or row["reason"].startswith(RECOVERABLE)
+    has_data = row["action"] == stacks.CHECK and (
+        row["reason"] in stacks.INTERRUPTED_REASONS or row["reason"].startswith(stacks.RECOVERABLE)
     )
     return not (is_stack or has_data) or bool(row["data"].get("marked"))
 

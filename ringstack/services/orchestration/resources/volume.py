@@ -10,6 +10,7 @@ from urllib.parse import quote
 from core.errors import Conflict, NotFound, Refused, Unavailable
 from ringstack.services.orchestration.db.stacks import CREATE, SNAPSHOT, resources_by_name
 from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.resources import rest_resource
 from ringstack.services.orchestration.resources.base import (
     IN_PLACE,
     REPLACE,
@@ -19,11 +20,6 @@ from ringstack.services.orchestration.resources.base import (
     not_implemented,
 )
 from ringstack.services.orchestration.resources.identity import PROJECTS
-from ringstack.services.orchestration.resources.rest_resource import (
-    Link,
-    RestResource,
-    service_attributes,
-)
 
 BASE = "/volume/v3"
 ONLINE_EXTEND_VERSION = "volume 3.42"
@@ -33,7 +29,7 @@ BACKUPS, IMAGES = f"{BASE}/backups", "/image/v2/images"
 SERVERS = "/compute/v2.1/servers"
 
 
-class Volume(RestResource):
+class Volume(rest_resource.RestResource):
     """OS::Cinder::Volume."""
 
     path, singular = f"{BASE}/volumes", "volume"
@@ -50,7 +46,7 @@ class Volume(RestResource):
         "retyping",
     }
     names: ClassVar = {"image": "imageRef"}
-    attributes: ClassVar = service_attributes(
+    attributes: ClassVar = rest_resource.service_attributes(
         "attachments",
         "attachments_list",
         "availability_zone",
@@ -210,7 +206,7 @@ class Volume(RestResource):
         )
 
 
-class VolumeAttachment(Link):
+class VolumeAttachment(rest_resource.Link):
     """OS::Cinder::VolumeAttachment."""
 
     path, singular = f"{BASE}/volumes", "volume"
@@ -292,7 +288,7 @@ class VolumeAttachment(Link):
         await context.request("GET", f"{self._path(context)}/{context.properties['volume_id']}")
 
 
-class VolumeType(RestResource):
+class VolumeType(rest_resource.RestResource):
     """OS::Cinder::VolumeType."""
 
     path, singular, admin_only = f"{BASE}/types", "volume_type", True
@@ -350,7 +346,7 @@ class VolumeType(RestResource):
         await self._sync_project_access(context, context.id)
 
 
-class EncryptedVolumeType(RestResource):
+class EncryptedVolumeType(rest_resource.RestResource):
     """OS::Cinder::EncryptedVolumeType: the encryption settings of a volume type."""
 
     path, singular, admin_only = f"{BASE}/types", "encryption", True

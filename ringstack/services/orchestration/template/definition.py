@@ -20,7 +20,7 @@ from ringstack.services.orchestration.cloudformation.template import AWS_VERSION
 from ringstack.services.orchestration.fault import TOO_DEEP, TemplateFault
 from ringstack.services.orchestration.tables.documents import RestoreOrder
 from ringstack.services.orchestration.tables.resource import ResourceRow
-from ringstack.services.orchestration.template import image_parameters, parameters
+from ringstack.services.orchestration.template import hot, image_parameters, parameters
 from ringstack.services.orchestration.template.environment import (
     Environment,
     is_template,
@@ -32,15 +32,6 @@ from ringstack.services.orchestration.template.hidden_values import (
     hidden_in,
     strings_in,
     without_secrets,
-)
-from ringstack.services.orchestration.template.hot import (
-    Output,
-    ResourceDefinition,
-    check_limits,
-    did_you_mean,
-    load_document,
-    policy_of,
-    section,
 )
 from ringstack.services.orchestration.template.languages import (
     parse_template,
@@ -109,7 +100,7 @@ def check_request(body: Mapping[str, Any]) -> None:
     if not isinstance(body.get("template") or "", str | dict):
         raise TemplateFault("expected an object or a string", "template")
     for field in ("files", "parameters"):
-        section(body.get(field) or None, field)
+        hot.section(body.get(field) or None, field)
     for field in ("environment_files", "clear_parameters", "admins", "hiders"):
         names = body.get(field) or ()
         if not isinstance(names, list | tuple) or not all(isinstance(name, str) for name in names):
@@ -136,9 +127,9 @@ def build_definition(
     if not new_template and previous_definition is None:
         raise TemplateFault("No template specified", kind="HTTPBadRequest")
     if isinstance(new_template, str):
-        new_template = load_document(new_template)
+        new_template = hot.load_document(new_template)
     elif new_template:
-        check_limits(new_template, "template")
+        hot.check_limits(new_template, "template")
     template = new_template or (previous_definition and previous_definition.template)
     files = {**(previous_definition.files if previous_definition else {}), **files}
     names = body.get("environment_files") or ()
@@ -190,7 +181,7 @@ def _parameter_types(
         if is_template(name) and name not in environment_files:
             # The file is meant for a guest, or the error is reported where it is used.
             with contextlib.suppress(TemplateFault):
-                schemas |= parse_template(load_document(text)).parameters
+                schemas |= parse_template(hot.load_document(text)).parameters
     return {
         name: str(schema.get("type"))
         for name, schema in (schemas | parse_template(template).parameters).items()
@@ -284,7 +275,7 @@ class ResolvedTemplate:
             name: dependencies[name] & self.resources.keys() for name in self.resources
         }
 
-    def _with_policy(self, resource: ResourceDefinition) -> ResourceDefinition:
+    def _with_policy(self, resource: hot.ResourceDefinition) -> hot.ResourceDefinition:
         """Resolve the deletion policy, which may be a function of parameters."""
         if isinstance(resource.deletion_policy, str):
             return resource
@@ -292,7 +283,7 @@ class ResolvedTemplate:
         if any(self._structure.resources_in(resource.deletion_policy)):
             raise TemplateFault("the deletion policy cannot depend on a resource", path)
         resolved = self.value(resource.deletion_policy, path)
-        policy = policy_of(None if resolved is UNKNOWN else resolved, path)
+        policy = hot.policy_of(None if resolved is UNKNOWN else resolved, path)
         return msgspec.structs.replace(resource, deletion_policy=policy)
 
     @property
@@ -311,7 +302,7 @@ class ResolvedTemplate:
                 members.setdefault(name, set()).add(attribute.split(".")[1])
         return members
 
-    def _is_enabled(self, output: Output) -> bool:
+    def _is_enabled(self, output: hot.Output) -> bool:
         path = f"outputs.{output.name}.condition"
         return output.condition is None or self.condition_is_true(output.condition, path)
 
@@ -396,7 +387,9 @@ class ResolvedTemplate:
 
     def mapping(self, name: str) -> Any:
         if name not in self.template.mappings:
-            text = f'there is no mapping "{name[:80]}"{did_you_mean(name, self.template.mappings)}'
+            text = (
+                f'there is no mapping "{name[:80]}"{hot.did_you_mean(name, self.template.mappings)}'
+            )
             raise TemplateFault(text)
         return self.template.mappings[name]
 
@@ -412,7 +405,9 @@ class ResolvedTemplate:
         if name in self._pseudo_parameters:
             return self._pseudo_parameters[name]
         if name not in self.parameters:
-            text = f"The Parameter ({name}) was not provided.{did_you_mean(name, self.parameters)}"
+            text = (
+                f"The Parameter ({name}) was not provided.{hot.did_you_mean(name, self.parameters)}"
+            )
             raise TemplateFault(text, kind="UserParameterMissing")
         if name in self.template.image_parameters:
             return image_parameters.lookup(self._images, self.parameters[name])
@@ -500,7 +495,7 @@ class ResolvedTemplate:
         if name not in self.template.resources:
             text = (
                 f'the specified reference "{name}" is '
-                f"incorrect{did_you_mean(name, self.template.resources)}"
+                f"incorrect{hot.did_you_mean(name, self.template.resources)}"
             )
             raise TemplateFault(text, kind="InvalidTemplateReference")
 
@@ -514,7 +509,7 @@ class ResolvedTemplate:
     def condition(self, name: str) -> bool:
         if name not in self.template.conditions:
             raise TemplateFault(
-                f'Invalid condition "{name}"{did_you_mean(name, self.template.conditions)}'
+                f'Invalid condition "{name}"{hot.did_you_mean(name, self.template.conditions)}'
             )
         if name not in self._condition_results:
             self._condition_results[name] = None

@@ -13,6 +13,7 @@ from typing import Any
 from urllib.parse import quote, urlencode, uses_netloc
 
 from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.template import value_checks
 from ringstack.services.orchestration.template.resolver import (
     OMITTED,
     UNKNOWN,
@@ -23,11 +24,6 @@ from ringstack.services.orchestration.template.resolver import (
     has_unknown,
     json_size,
     value_at_path,
-)
-from ringstack.services.orchestration.template.value_checks import (
-    as_integer,
-    check_map_key,
-    check_scalar,
 )
 
 SCANNED_CHARS = 16  # Scanning this many characters costs as much as generating one.
@@ -99,7 +95,7 @@ def str_split(resolver: Resolver, raw: Any, location: str) -> Any:
     parts = as_text(text, location).split(delimiter)
     if len(raw) == 2:
         return parts
-    index = as_integer(index_argument[0] if index_argument else None, location)
+    index = value_checks.as_integer(index_argument[0] if index_argument else None, location)
     if not -len(parts) <= index < len(parts):
         raise TemplateFault(f"index {index} is out of range", location)
     return parts[index]
@@ -205,7 +201,7 @@ def _substituted(
         expanded = {}
         for name, item in template.items():
             key = _substituted(resolver, name, values, location)
-            check_map_key(key, location)
+            value_checks.check_map_key(key, location)
             expanded[key] = _substituted(resolver, item, values, location)
         return expanded
     return template
@@ -253,7 +249,7 @@ def map_replace(resolver: Resolver, raw: Any, location: str) -> Any:
         raise TemplateFault("expected a map and a map of replacements", location)
     for name in mapping or {}:
         if keys.get(name) is not None:
-            check_map_key(keys[name], location)
+            value_checks.check_map_key(keys[name], location)
     names = {name: name if keys.get(name) is None else keys[name] for name in mapping or {}}
     if len(set(names.values())) < len(names):
         raise TemplateFault("the replacement would produce duplicate keys", location)
@@ -298,7 +294,7 @@ def make_url(resolver: Resolver, raw: Any, location: str) -> Any:
         return UNKNOWN
     scheme, user, password, host, port, path, query, fragment = components
     if port not in (None, "") and not (
-        str(port).isdecimal() and 0 < as_integer(port, location) < 1 << 16
+        str(port).isdecimal() and 0 < value_checks.as_integer(port, location) < 1 << 16
     ):
         raise TemplateFault("the port must be a number from 1 to 65535", location)
     if ":" in str(scheme):
@@ -345,7 +341,7 @@ def contains(resolver: Resolver, raw: Any, location: str) -> Any:
     if not sequence:
         return False
     if isinstance(sequence, dict):
-        check_scalar(value, location)
+        value_checks.check_scalar(value, location)
     elif not isinstance(sequence, list) and not (
         isinstance(sequence, str) and isinstance(value, str)
     ):

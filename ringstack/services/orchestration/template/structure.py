@@ -13,14 +13,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ringstack.services.orchestration.cloudformation.functions import NO_VALUE
-from ringstack.services.orchestration.template import graph
+from ringstack.services.orchestration.template import graph, languages
 from ringstack.services.orchestration.template.environment import Environment
 from ringstack.services.orchestration.template.hot import Template
-from ringstack.services.orchestration.template.languages import (
-    parse_template,
-    pseudo_parameters_in,
-    template_version,
-)
 
 LARGE_RESOURCES = 100  # Smaller templates are cheap, and group members would evict everything else.
 CACHE_SIZE = 4
@@ -36,10 +31,10 @@ class Structure:
     def __init__(
         self, raw: Mapping[str, Any], environment: Environment, pseudo_parameters: Collection[str]
     ) -> None:
-        self.template: Template = parse_template(raw)
+        self.template: Template = languages.parse_template(raw)
         resources, version = self.template.resources, self.template.version
         all_parameters = (
-            pseudo_parameters_in(version, dict.fromkeys(pseudo_parameters, ""), "").keys()
+            languages.pseudo_parameters_in(version, dict.fromkeys(pseudo_parameters, ""), "").keys()
             | self.template.parameters.keys()
             | {NO_VALUE}
         )
@@ -53,7 +48,7 @@ class Structure:
 
     def resources_in(self, raw: Any) -> Iterator[str]:
         """Yield the names of the resources that `raw` refers to."""
-        referenced = template_version(self.template.version).names_in(raw)
+        referenced = languages.template_version(self.template.version).names_in(raw)
         return (name for name in referenced if name not in self.parameter_names)
 
 

@@ -16,14 +16,10 @@ from core.errors import Refused
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.messaging import OLD_FORMAT
+from ringstack.services.orchestration.resources import registry
 from ringstack.services.orchestration.resources.base import ResourceContext
 from ringstack.services.orchestration.resources.nested import NestedStack, TemplateResource
 from ringstack.services.orchestration.resources.queue_resource import uses_queues
-from ringstack.services.orchestration.resources.registry import (
-    resolve_resource,
-    resource_type_of,
-    validate_resources,
-)
 from ringstack.services.orchestration.service import Service
 from ringstack.services.orchestration.tables.documents import StoredDefinition
 from ringstack.services.orchestration.tables.resource import ResourceRow, blank_resource
@@ -67,7 +63,7 @@ def validate(
     validation, the resources inside these files are not checked. The result and errors are those of
     `registry.validate_resources`.
     """
-    ignored_errors = validate_resources(resolved, service.apps.has, warning_codes)
+    ignored_errors = registry.validate_resources(resolved, service.apps.has, warning_codes)
     template_in = functools.cache(lambda text: parse_template(load_document(text)))
     for path, resource_type, context in _nested_resources(
         service, stack, resolved, skip=ignored_errors
@@ -93,9 +89,9 @@ def _nested_resources(
     resolved.reset_budget(resolved.evaluate)
     for name, resource in resolved.resources.items():
         type_name = resolved.environment.type_of(name, resource.type)
-        if name in skip or not isinstance(resource_type_of(type_name, name), NestedStack):
+        if name in skip or not isinstance(registry.resource_type_of(type_name, name), NestedStack):
             continue
-        _, resource_type, properties = resolve_resource(resolved, name)
+        _, resource_type, properties = registry.resolve_resource(resolved, name)
         assert isinstance(resource_type, NestedStack), "external_id is rejected for nested stacks"
         row: ResourceRow = {
             **blank_resource(),
@@ -115,7 +111,7 @@ def _reject_queues(resolved: ResolvedTemplate) -> None:
         raise TemplateFault(OLD_FORMAT, "environment.event_sinks", kind="NotSupported")
     resolved.reset_budget(resolved.evaluate)
     for name in resolved.resources:
-        type_name, _, properties = resolve_resource(resolved, name)
+        type_name, _, properties = registry.resolve_resource(resolved, name)
         if uses_queues(type_name, properties):
             raise TemplateFault(OLD_FORMAT, f"resources.{name}", kind="NotSupported")
 
@@ -132,7 +128,7 @@ class _TreeValidator:
 
     def check(self, stack: StackRow, resolved: ResolvedTemplate, depth: int) -> None:
         """Validate a stack recursively, raising TemplateFault for the first error."""
-        validate_resources(resolved, self._service.apps.has, is_nested=bool(depth))
+        registry.validate_resources(resolved, self._service.apps.has, is_nested=bool(depth))
         self._chars_left -= resolved.output_size if depth else 0
         if not self._service.messaging.is_format_active():
             _reject_queues(resolved)

@@ -24,15 +24,10 @@ from ringstack.services.orchestration.resources.registry import resolve_resource
 from ringstack.services.orchestration.service import Service
 from ringstack.services.orchestration.tables.resource import ResourceRow, blank_resource
 from ringstack.services.orchestration.tables.stack import StackRow
+from ringstack.services.orchestration.template import resolver
 from ringstack.services.orchestration.template.definition import ResolvedTemplate
 from ringstack.services.orchestration.template.hot import RESOURCES_MAX
 from ringstack.services.orchestration.template.languages import parse_template
-from ringstack.services.orchestration.template.resolver import (
-    RESULT_CHARS_MAX,
-    UNKNOWN,
-    has_unknown,
-    json_size,
-)
 from ringstack.services.orchestration.validation.preview import to_preview_value
 
 STRUCTURAL_PROPERTIES = (
@@ -45,7 +40,7 @@ STRUCTURAL_PROPERTIES = (
 )
 PLACEHOLDER_ID = "None"  # Placeholder ID of a stack that does not exist.
 # Limit on the resolved properties of a stack and its nested stacks in one request.
-CHARS_MAX = 4 * RESULT_CHARS_MAX
+CHARS_MAX = 4 * resolver.RESULT_CHARS_MAX
 
 
 class ResourceBudget:
@@ -67,7 +62,7 @@ class ResourceBudget:
             text = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
             raise TemplateFault(text, kind="RequestLimitExceeded")
         self._templates.append(resolved)
-        self._property_chars += json_size(
+        self._property_chars += resolver.json_size(
             [resource.properties for resource in resolved.resources.values()]
         )
         if (
@@ -106,7 +101,9 @@ def resolve_nested(
         # Undeclared parameters are rejected at creation.
         declared = parse_template(definition.template).parameters
         values = {key: value for key, value in environment.parameters.items() if key in declared}
-        unknown_names = [key for key, value in values.items() if value == to_preview_value(UNKNOWN)]
+        unknown_names = [
+            key for key, value in values.items() if value == to_preview_value(resolver.UNKNOWN)
+        ]
         environment = msgspec.structs.replace(environment, parameters=values)
         definition = msgspec.structs.replace(definition, files=files, environment=environment)
         nested: StackRow = {
@@ -128,9 +125,9 @@ def _has_unknown_structure(resource_type: NestedStack, properties: JsonObject) -
     """Return True if a property that determines the nested template is not known yet."""
     if isinstance(resource_type, TemplateResource):  # Its properties are only parameter values.
         return False
-    return any(properties.get(name) is UNKNOWN for name in STRUCTURAL_PROPERTIES) or has_unknown(
-        [properties.get(UPDATE_POLICY), properties.get("rolling_updates")]
-    )
+    return any(
+        properties.get(name) is resolver.UNKNOWN for name in STRUCTURAL_PROPERTIES
+    ) or resolver.has_unknown([properties.get(UPDATE_POLICY), properties.get("rolling_updates")])
 
 
 def outline(service: Service, stack: StackRow, resolved: ResolvedTemplate) -> list[Any]:

@@ -8,15 +8,8 @@ from typing import Any
 
 from core.json_types import JsonObject
 from ringstack.services.orchestration.db.stacks import COMPLETE, FAILED, INIT, NEEDS_UPDATE
+from ringstack.services.orchestration.resources import registry
 from ringstack.services.orchestration.resources.nested import NestedStack
-from ringstack.services.orchestration.resources.registry import (
-    check_external,
-    check_supported,
-    deletion_policy_of,
-    plan_update,
-    resolve_resource,
-    stored_type,
-)
 from ringstack.services.orchestration.tables.resource import ResourceRow
 from ringstack.services.orchestration.template.definition import (
     MORE_ATTRIBUTES_LATER,
@@ -55,7 +48,7 @@ def record_prediction(resolved: ResolvedTemplate, row: ResourceRow, attributes: 
 
     The reference of a nested stack may come from one of its outputs.
     """
-    resource_type = stored_type(row)
+    resource_type = registry.stored_type(row)
     after: ResourceRow = {**row, "attributes": attributes}
     data = (
         {"reference": resource_type.reference(after)}
@@ -82,20 +75,20 @@ def steps(
     current = {row["name"]: row for row in resource_rows if not row["replaced"]}
     result |= {name: [] for name in (UNCHANGED, UPDATED, REPLACED, ADDED, DELETED)}
     for name in graphlib.TopologicalSorter(resolved.dependencies).static_order():
-        type_name, resource_type, after = resolve_resource(resolved, name)
+        type_name, resource_type, after = registry.resolve_resource(resolved, name)
         row = current.get(name)
         entry: JsonObject = {"resource_name": name, "resource_type": resolved.resources[name].type}
         if row is None or row["action"] == INIT:
             result[ADDED].append({**entry, "properties": to_preview_value(after)})
             continue
-        check_external(type_name, row)
+        registry.check_external(type_name, row)
         entry |= {"physical_resource_id": row["physical_id"], "resource_id": row["id"]}
         observed = (live or {}).get(row["id"], {})
-        in_place, property_changes = plan_update(
+        in_place, property_changes = registry.plan_update(
             row, type_name, after, observed, resolved.restore_entry(name)
         )
         if in_place and live is not None:
-            check_supported(name, resolved.resources[name].type, property_changes, after)
+            registry.check_supported(name, resolved.resources[name].type, property_changes, after)
         if row["physical_id"] and (
             action := resolved.restricted_action(name, property_changes, in_place=in_place)
         ):
@@ -122,5 +115,5 @@ def steps(
     for name in current.keys() - resolved.resources.keys():
         row = current[name]
         entry = {"resource_name": name, "resource_type": row["type"]}
-        entry["deletion_policy"] = deletion_policy_of(row)
+        entry["deletion_policy"] = registry.deletion_policy_of(row)
         result[DELETED].append({**entry, "physical_resource_id": row["physical_id"]})

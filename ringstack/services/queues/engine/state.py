@@ -9,18 +9,8 @@ from typing import Generic, TypeVar
 from msgspec.structs import replace
 from sortedcontainers import SortedDict
 
+from ringstack.services.queues.engine import records
 from ringstack.services.queues.engine.message_index import MessageIndex
-from ringstack.services.queues.engine.records import (
-    Claim,
-    Deduplication,
-    Entry,
-    Message,
-    MoveTask,
-    Queue,
-    SigningKey,
-    Subscription,
-    Topic,
-)
 
 R = TypeVar("R")
 _AFTER_EVERY_CHARACTER = "\U0010ffff"
@@ -93,14 +83,14 @@ class ProjectState:
         self.time_ms = 0
         self.sequence = 0
         self.secret = secret
-        self.queues = Table[Queue]("queues")
-        self.topics = Table[Topic]("topics")
-        self.subscriptions = Table[Subscription]("subscriptions")
-        self.move_tasks = Table[MoveTask]("move_tasks")
-        self.deduplications = Table[Deduplication]("deduplications")
-        self.claims = Table[Claim]("claims")
+        self.queues = Table[records.Queue]("queues")
+        self.topics = Table[records.Topic]("topics")
+        self.subscriptions = Table[records.Subscription]("subscriptions")
+        self.move_tasks = Table[records.MoveTask]("move_tasks")
+        self.deduplications = Table[records.Deduplication]("deduplications")
+        self.claims = Table[records.Claim]("claims")
         self.quotas = Table[int]("quotas")
-        self.signing_keys = Table[SigningKey]("signing_keys")
+        self.signing_keys = Table[records.SigningKey]("signing_keys")
         self.indexes: dict[str, MessageIndex] = {}
         self.message_count = 0
         self.message_bytes = 0
@@ -113,8 +103,8 @@ class ProjectState:
         return self.message_count + sum(len(table) for table in self._tables)
 
     def set_message(
-        self, queue_name: str, sequence: int, message: Message | None
-    ) -> Message | None:
+        self, queue_name: str, sequence: int, message: records.Message | None
+    ) -> records.Message | None:
         """Add, replace or delete a message, and return the previous one."""
         previous = self.indexes[queue_name].set(sequence, message)
         if previous is not None:
@@ -149,7 +139,7 @@ class ProjectState:
             for sequence, message in index.by_sequence.items():
                 self.set_message(queue_name, sequence, message)
 
-    def apply(self, number: int, entry: Entry) -> None:
+    def apply(self, number: int, entry: records.Entry) -> None:
         """Apply the next log entry."""
         for table in self._tables:
             for key, record in getattr(entry, table.name).items():
@@ -163,10 +153,10 @@ class ProjectState:
             self.set_message(message.queue, message.sequence, message)
         self.mark_applied(number, entry)
 
-    def load_checkpoint(self, covered: int, checkpoint: Entry) -> None:
+    def load_checkpoint(self, covered: int, checkpoint: records.Entry) -> None:
         """Fill the empty state from a checkpoint that covers the entries up to `covered`."""
         self.apply(covered, replace(checkpoint, messages=[]))
-        by_queue: dict[str, list[Message]] = {name: [] for name in self.indexes}
+        by_queue: dict[str, list[records.Message]] = {name: [] for name in self.indexes}
         for message in checkpoint.messages:
             by_queue[message.queue].append(message)
         for name, index in self.indexes.items():
@@ -174,7 +164,7 @@ class ProjectState:
             self.message_count += len(index)
             self.message_bytes += index.size_bytes
 
-    def mark_applied(self, number: int, entry: Entry) -> None:
+    def mark_applied(self, number: int, entry: records.Entry) -> None:
         """Record that the state reflects an entry whose changes it already contains."""
         self.last, self.time_ms, self.sequence = number, entry.time_ms, entry.sequence
         self.secret = entry.secret or self.secret
@@ -196,11 +186,11 @@ class ProjectState:
                 if record.expires_ms <= now_ms:
                     table.set(key, None)
 
-    def checkpoint(self) -> Entry:
+    def checkpoint(self) -> records.Entry:
         """Return the entry that turns the empty state into this state. It has no payloads."""
         needed = self.live_bytes_by_entry()
         self.payload_bytes = {number: self.payload_bytes[number] for number in needed}
-        entry = Entry(self.time_ms, self.sequence, self.secret, purged=list(self.indexes))
+        entry = records.Entry(self.time_ms, self.sequence, self.secret, purged=list(self.indexes))
         entry.payload_bytes = dict(self.payload_bytes)
         for table in self._tables:
             setattr(entry, table.name, table.copy())

@@ -11,11 +11,7 @@ import msgspec
 
 from core.api.query_protocol import QueryFault
 from core.decoding import DECODE_ERRORS
-from ringstack.services.queues.aws.message_attributes import (
-    attributes_size,
-    is_valid_token,
-    parse_attributes,
-)
+from ringstack.services.queues.aws import message_attributes
 from ringstack.services.queues.aws.protocol import items, pairs
 from ringstack.services.queues.engine.payload import Attribute
 from ringstack.services.queues.engine.records import Topic
@@ -57,7 +53,7 @@ def parse(form: Mapping[str, Any]) -> Draft:
     if "Subject" in form and not _SUBJECT.fullmatch(subject):
         raise invalid("Subject")
     for name in ("MessageGroupId", "MessageDeduplicationId"):
-        if name in form and not is_valid_token(text(form, name)):
+        if name in form and not message_attributes.is_valid_token(text(form, name)):
             raise invalid(f"{name} Reason: Must be 1 to 128 alphanumeric or punctuation characters")
     return Draft(
         message,
@@ -96,7 +92,8 @@ def parse_batch(form: Mapping[str, Any]) -> dict[str, Draft]:
 def check(drafts: Sequence[Draft], topic: Topic) -> None:
     """Raise QueryFault unless the messages fit a topic's type and size limit."""
     size_bytes = sum(
-        len(draft.message.encode()) + attributes_size(draft.attributes) for draft in drafts
+        len(draft.message.encode()) + message_attributes.attributes_size(draft.attributes)
+        for draft in drafts
     )
     if size_bytes > int(topics.setting(topic, "MaximumMessageSize")):
         if len(drafts) == 1:
@@ -130,7 +127,7 @@ def _attributes(raw: Mapping[str, Any]) -> dict[str, Attribute]:
             raise _invalid_value(f"The message attribute name '{name[:256]}' is not ASCII.")
         is_numbers = isinstance(value, dict) and value.get("DataType") == NUMBER_ARRAY
         try:
-            attributes |= parse_attributes(
+            attributes |= message_attributes.parse_attributes(
                 {name: value | {"DataType": "String.Array"} if is_numbers else value}
             )
         except QueryFault as fault:

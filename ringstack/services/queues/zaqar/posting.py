@@ -13,14 +13,7 @@ from ringstack.services.queues.engine.messages import Outgoing
 from ringstack.services.queues.engine.payload import Payload, encode_payload
 from ringstack.services.queues.engine.records import RETENTION_S_MAX, Queue
 from ringstack.services.queues.engine.transaction import Transaction
-from ringstack.services.queues.zaqar import metadata
-from ringstack.services.queues.zaqar.call import (
-    as_object,
-    check_seconds,
-    integer_field,
-    invalid,
-    invalid_body,
-)
+from ringstack.services.queues.zaqar import call, metadata
 
 # Messages that one post may create, including the copies for subscribers. It bounds the duration.
 COPIES_MAX = 10_000
@@ -54,26 +47,26 @@ def post(
     `size_bytes` is the size of the request. After an error, the caller must roll back.
     """
     if queue.fifo:
-        raise invalid(
+        raise call.invalid(
             f"Queue {queue.name} is a FIFO queue, whose messages need a message group. "
             "Send them through SQS."
         )
     settings = metadata.render(queue)
     if size_bytes > (bytes_max := settings["_max_messages_post_size"]):
-        raise invalid(f"Message collection size is too large. Max size {bytes_max}")
+        raise call.invalid(f"Message collection size is too large. Max size {bytes_max}")
     subscribers = transaction.state.subscriptions.count(
         subscriptions.queue_source(queue.name) + "/"
     )
     if len(documents) > (count_max := max(COPIES_MAX // (1 + subscribers), 1)):
-        raise invalid(f"A post to this queue may contain at most {count_max} messages.")
+        raise call.invalid(f"A post to this queue may contain at most {count_max} messages.")
     default_ttl_s = min(settings["_default_message_ttl"], queue.retention_s)
     message_ids = []
-    for document in map(as_object, documents):
-        ttl_s = integer_field(document, "ttl", default_ttl_s)
-        check_seconds("The TTL for a message", ttl_s, metadata.TTL_S_MIN, RETENTION_S_MAX)
+    for document in map(call.as_object, documents):
+        ttl_s = call.integer_field(document, "ttl", default_ttl_s)
+        call.check_seconds("The TTL for a message", ttl_s, metadata.TTL_S_MIN, RETENTION_S_MAX)
         metadata.check_retention(queue, ttl_s)
-        delay_s = integer_field(document, "delay", queue.delay_s)
-        check_seconds("The Delay TTL for a message", delay_s, 0, metadata.DELAY_S_MAX)
+        delay_s = call.integer_field(document, "delay", queue.delay_s)
+        call.check_seconds("The Delay TTL for a message", delay_s, 0, metadata.DELAY_S_MAX)
         payload = Payload(_body_text(queue, document), is_json=True, sender=sender, route=route)
         outgoing = Outgoing(encode_payload(payload), delay_s, ttl_s=ttl_s, client=client)
         message_ids.append(subscriptions.post(transaction, queue, outgoing).message_id)
@@ -82,10 +75,10 @@ def post(
 
 def _body_text(queue: Queue, document: dict[str, Any]) -> str:
     if "body" not in document:
-        raise invalid_body('Missing "body" field.')
+        raise call.invalid_body('Missing "body" field.')
     text = msgspec.json.encode(document["body"])
     if len(text) > queue.message_bytes_max:
-        raise invalid(
+        raise call.invalid(
             f"A message body exceeds the queue's MaximumMessageSize of {queue.message_bytes_max}."
         )
     # XML cannot carry these two characters to an SQS client, whose MD5 check would then fail.

@@ -17,35 +17,29 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Table
 from core.timestamps import SECOND_US
+from ringstack.services.spark import tables
 from ringstack.services.spark.rules import READ_SECRETS
 from ringstack.services.spark.service import Service
-from ringstack.services.spark.tables import (
-    ApplicationRow,
-    ResourceRow,
-    RunRow,
-    application,
-    job_run,
-)
 
-R = TypeVar("R", ApplicationRow, RunRow)
+R = TypeVar("R", tables.ApplicationRow, tables.RunRow)
 PAGE_MAX = 50
 HIDDEN = "******"
 SECRET_MEMBERS = frozenset({"entryPointArguments", "sparkSubmitParameters", "properties"})
 
 
-async def get_application(db: Connection, call: ApiRequest) -> ApplicationRow:
+async def get_application(db: Connection, call: ApiRequest) -> tables.ApplicationRow:
     """Return the application in the request's path, or raise Fault 404."""
     application_id = call.variables["application_id"]
-    row = await rows.by_id(db, application, application_id)
+    row = await rows.by_id(db, tables.application, application_id)
     if row is None or row["project_id"] != call.identity.project_id:
         raise Fault(404, f"Application {application_id[:64]} does not exist.")
     return row
 
 
-async def get_run(db: Connection, call: ApiRequest) -> RunRow:
+async def get_run(db: Connection, call: ApiRequest) -> tables.RunRow:
     """Return the job run in the request's path, or raise Fault 404."""
     parent, run_id = await get_application(db, call), call.variables["run_id"]
-    row = await rows.by_id(db, job_run, run_id)
+    row = await rows.by_id(db, tables.job_run, run_id)
     if row is None or row["application_id"] != parent["id"]:
         raise Fault(404, f"Job run {run_id[:64]} does not exist.")
     return row
@@ -53,7 +47,7 @@ async def get_run(db: Connection, call: ApiRequest) -> RunRow:
 
 def new_resource(
     service: Service, call: ApiRequest, body: JsonObject, arn_prefix: str, state: str
-) -> ResourceRow:
+) -> tables.ResourceRow:
     """Return the shared columns of the resource that a request creates, without its settings."""
     resource_id, now_us = "00" + service.env.random_bytes(7).hex(), service.now_us()
     return {
@@ -139,7 +133,7 @@ def pick(members: JsonObject, *names: str) -> JsonObject:
     return {name: members[name] for name in names if name in members}
 
 
-def visible_settings(call: ApiRequest, row: ResourceRow) -> JsonObject:
+def visible_settings(call: ApiRequest, row: tables.ResourceRow) -> JsonObject:
     """Return a row's settings. A reader gets no arguments and no values of Spark settings."""
     settings: JsonObject = (
         row["settings"] if call.is_allowed(READ_SECRETS) else _masked(row["settings"])
@@ -158,7 +152,7 @@ def _masked(value: Any, *, is_secret: bool = False) -> Any:
     return HIDDEN if is_secret else value
 
 
-def common_view(row: ResourceRow) -> dict[str, Any]:
+def common_view(row: tables.ResourceRow) -> dict[str, Any]:
     """Return the members that every view of an application or job run has."""
     return {
         "arn": row["arn"],

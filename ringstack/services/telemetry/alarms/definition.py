@@ -10,15 +10,7 @@ from typing import Annotated, Any, NotRequired, TypedDict
 from core.api.body import decode_json
 from core.api.fault import bad_request
 from core.api.validation import between, check, length
-from ringstack.services.telemetry.alarms import event_types, time_constraints
-from ringstack.services.telemetry.alarms.attribute import (
-    Boolean,
-    Number,
-    WholeNumber,
-    one_of,
-    parse_attributes,
-    parse_value,
-)
+from ringstack.services.telemetry.alarms import attribute, event_types, time_constraints
 from ringstack.services.telemetry.alarms.fault import invalid
 from ringstack.services.telemetry.metrics.archive_policy import METHODS, SIMPLE
 from ringstack.services.telemetry.tables.alarm import AlarmRule, EventCondition, TimeConstraint
@@ -65,14 +57,14 @@ def _check_search(query: str) -> None:
 
 _Name = Annotated[str, length(1, 255)]
 _Text = Annotated[str, length(0, 1024)]
-_Operator = Annotated[str, one_of("lt", "le", "eq", "ne", "ge", "gt")]
+_Operator = Annotated[str, attribute.one_of("lt", "le", "eq", "ne", "ge", "gt")]
 _Urls = list[Annotated[str, length(1, ACTION_CHARS_MAX)]]
-Duration = Annotated[WholeNumber, between(0, YEAR_S)]  # In seconds.
+Duration = Annotated[attribute.WholeNumber, between(0, YEAR_S)]  # In seconds.
 
 
 class _Comparison(TypedDict):
     comparison_operator: _Operator
-    threshold: Number
+    threshold: attribute.Number
 
 
 class _PrometheusRule(_Comparison):
@@ -81,8 +73,8 @@ class _PrometheusRule(_Comparison):
 
 class _MetricRule(_Comparison):
     aggregation_method: Annotated[str, check(_check_aggregation)]
-    evaluation_periods: Annotated[WholeNumber, between(1, 100)]
-    granularity: Annotated[WholeNumber, between(1, YEAR_S)]
+    evaluation_periods: Annotated[attribute.WholeNumber, between(1, 100)]
+    granularity: Annotated[attribute.WholeNumber, between(1, YEAR_S)]
 
 
 class _ResourceRule(_MetricRule):
@@ -116,7 +108,7 @@ class _Condition(TypedDict):
     field: _Name
     op: _Operator
     value: _Text
-    type: Annotated[str, one_of("string", "integer", "float", "boolean", "")]
+    type: Annotated[str, attribute.one_of("string", "integer", "float", "boolean", "")]
 
 
 class _Constraint(TypedDict):
@@ -146,18 +138,18 @@ class _UnparsedAttributes(TypedDict, total=False):
 
 class _AlarmBody(_UnparsedAttributes):
     name: _Name
-    type: Annotated[str, one_of(*TYPES)]
+    type: Annotated[str, attribute.one_of(*TYPES)]
     description: NotRequired[_Text]
-    enabled: NotRequired[Boolean]
+    enabled: NotRequired[attribute.Boolean]
     ok_actions: NotRequired[_Urls]
     alarm_actions: NotRequired[_Urls]
     insufficient_data_actions: NotRequired[_Urls]
-    repeat_actions: NotRequired[Boolean]
+    repeat_actions: NotRequired[attribute.Boolean]
     time_constraints: NotRequired[Annotated[list[object], length(0, CONSTRAINTS_MAX)]]
     project_id: NotRequired[Annotated[str, length(0, 64)]]
     user_id: NotRequired[Annotated[str, length(0, 64)]]
-    state: NotRequired[Annotated[str, one_of(*STATES)]]
-    severity: NotRequired[Annotated[str, one_of(*SEVERITIES)]]
+    state: NotRequired[Annotated[str, attribute.one_of(*STATES)]]
+    severity: NotRequired[Annotated[str, attribute.one_of(*SEVERITIES)]]
 
 
 class AlarmDefinition(TypedDict):
@@ -188,7 +180,7 @@ THRESHOLDS: Mapping[str, tuple[type, Mapping[str, object]]] = {  # Body type and
 
 def _condition(value: object) -> EventCondition:
     """Parse one condition of an event rule's query, or raise Fault 400."""
-    parsed = parse_attributes(_Condition, value, "query", op="eq", type="")
+    parsed = attribute.parse_attributes(_Condition, value, "query", op="eq", type="")
     if not re.fullmatch(r"[a-zA-Z0-9.',_-]*", parsed["field"]):
         raise invalid("field", parsed["field"], "Query value or traits invalid.")
     convert_typed(parsed["value"], parsed["type"])
@@ -202,7 +194,9 @@ def convert_typed(value: str, kind: str) -> Any:
             return int(value)
         if kind == "float":
             return float(value)
-        return parse_value(Boolean, "value", value) if kind == "boolean" else value
+        return (
+            attribute.parse_value(attribute.Boolean, "value", value) if kind == "boolean" else value
+        )
     except ValueError:
         message = f"Unable to convert the value {value[:80]} to the expected data type {kind}."
         raise bad_request(message) from None
@@ -258,7 +252,9 @@ def basic_rules(rule: AlarmRule) -> Iterator[AlarmRule]:
 
 def _constraint(value: object) -> TimeConstraint:
     """Parse a time constraint, validating its cron schedule and time zone."""
-    parsed = parse_attributes(_Constraint, value, "time_constraints", description="", timezone="")
+    parsed = attribute.parse_attributes(
+        _Constraint, value, "time_constraints", description="", timezone=""
+    )
     try:
         time_constraints.schedule(parsed["start"])
     except ValueError as error:
@@ -287,7 +283,7 @@ def parse_alarm(raw_body: object) -> AlarmDefinition:
 
     `project_id` and `user_id` are empty if they are not given.
     """
-    body = parse_attributes(_AlarmBody, raw_body)
+    body = attribute.parse_attributes(_AlarmBody, raw_body)
     urls = {
         OK: body.get("ok_actions", []),
         ALARM: body.get("alarm_actions", []),
@@ -325,7 +321,7 @@ def _parse_rule(kind: str, raw_rule: object) -> AlarmRule:
     if kind == EVENT:
         return _event_rule(raw_rule)
     body_type, defaults = (_PoolRule, {}) if kind == MEMBER_HEALTH else THRESHOLDS[kind]
-    rule: AlarmRule = parse_attributes(body_type, raw_rule, f"{kind}_rule", **defaults)
+    rule: AlarmRule = attribute.parse_attributes(body_type, raw_rule, f"{kind}_rule", **defaults)
     return rule
 
 
@@ -336,7 +332,7 @@ def _event_rule(raw_rule: object) -> AlarmRule:
     without a dot, a known type without its `.end` suffix, and an unknown trait. The alarm's state
     reason later explains why it cannot fire.
     """
-    rule = parse_attributes(_EventRule, raw_rule, "event_rule", event_type="*", query=[])
+    rule = attribute.parse_attributes(_EventRule, raw_rule, "event_rule", event_type="*", query=[])
     conditions = [_condition(value) for value in rule["query"]]
     event_type = rule["event_type"]
     patterns = event_type, f"{event_type}.end"

@@ -16,15 +16,7 @@ from core.api.body import decode_json
 from core.api.fault import Fault, bad_request
 from core.telemetry.alarm_query import measures_request
 from core.timestamps import SECOND_US
-from ringstack.services.telemetry.alarms.definition import (
-    BY_METRICS,
-    BY_RESOURCES,
-    COMPOSITE,
-    NON_METRIC_TYPES,
-    PROMETHEUS,
-    AlarmDefinition,
-    basic_rules,
-)
+from ringstack.services.telemetry.alarms import definition
 from ringstack.services.telemetry.alarms.evaluation import Statistics
 from ringstack.services.telemetry.metrics.creator import creator_of
 from ringstack.services.telemetry.metrics.fault import InputFault
@@ -42,15 +34,19 @@ TIMED_OUT = Statistics((), f"{FAILED_PREFIX}the query timed out")
 NO_DATAPOINT = "No datapoint for granularity {}"
 
 
-def rules_of(alarm: AlarmDefinition) -> list[AlarmRule]:
+def rules_of(alarm: definition.AlarmDefinition) -> list[AlarmRule]:
     """Return an alarm's threshold rules, each including its type."""
-    if alarm["type"] == COMPOSITE:
-        return list(basic_rules(alarm["rule"]))
-    return [] if alarm["type"] in NON_METRIC_TYPES else [alarm["rule"] | {"type": alarm["type"]}]
+    if alarm["type"] == definition.COMPOSITE:
+        return list(definition.basic_rules(alarm["rule"]))
+    return (
+        []
+        if alarm["type"] in definition.NON_METRIC_TYPES
+        else [alarm["rule"] | {"type": alarm["type"]}]
+    )
 
 
 async def statistics(
-    service: Service, alarm: AlarmDefinition, rule: AlarmRule, now_us: int
+    service: Service, alarm: definition.AlarmDefinition, rule: AlarmRule, now_us: int
 ) -> Statistics:
     """Query the values of a threshold rule's metric for the latest evaluation periods.
 
@@ -75,7 +71,7 @@ async def statistics(
 
 def build_request(rule: AlarmRule, now_us: int) -> tuple[str, str, Any]:
     """Return the method, target and body of the request for a rule's values."""
-    if rule["type"] == PROMETHEUS:
+    if rule["type"] == definition.PROMETHEUS:
         params = {"query": rule["query"], "time": f"{now_us / SECOND_US:.3f}"}
         return "GET", f"{PROMQL}?{urlencode(params)}", None
     # Request one extra period, because the latest is still incomplete.
@@ -90,7 +86,7 @@ def parse_response(rule: AlarmRule, body: Any, counted_until_us: int | None = No
     without data then count as 0.
     """
     try:
-        if rule["type"] == PROMETHEUS:
+        if rule["type"] == definition.PROMETHEUS:
             result, is_scalar = body["data"]["result"], body["data"]["resultType"] == "scalar"
             pairs = [result] if is_scalar else [sample["value"] for sample in result]
             return Statistics(_finite(value for _, value in pairs))
@@ -136,11 +132,11 @@ def not_found_message(rule: AlarmRule, message: str) -> str:
     if resource_id is not None and lowered.startswith("resource"):
         return f"resource {resource_id} does not exists"
     method, has_method = rule.get("aggregation_method"), "aggregation" not in lowered
-    if rule["type"] == BY_METRICS:
+    if rule["type"] == definition.BY_METRICS:
         if has_method:
             return f"At least of metrics in {rule['metrics']} does not exist"
         return f"aggregation {method} does not exist for at least one metrics in {rule['metrics']}"
-    if rule["type"] == PROMETHEUS:
+    if rule["type"] == definition.PROMETHEUS:
         return f"{FAILED_PREFIX}{message}"
     if has_method:
         suffix = "" if resource_id is None else f" for resource {resource_id}"
@@ -161,16 +157,16 @@ def _message(body: Any) -> str:
     return str(description)[:1000]
 
 
-async def check_rule(service: Service, alarm: AlarmDefinition) -> None:
+async def check_rule(service: Service, alarm: definition.AlarmDefinition) -> None:
     """Raise Fault 400 for a rule whose query can never succeed.
 
     The query is validated but not run, because the orchestration service may be creating the alarm
     inside an open database transaction.
     """
     for rule in rules_of(alarm):
-        if rule["type"] == BY_METRICS and not rule["metrics"]:
+        if rule["type"] == definition.BY_METRICS and not rule["metrics"]:
             raise bad_request("The rule does not specify any metrics.")
-        if rule["type"] != BY_RESOURCES:
+        if rule["type"] != definition.BY_RESOURCES:
             continue
         creator = creator_of(service.context(alarm["project_id"], alarm["user_id"]).identity)
         try:

@@ -17,12 +17,7 @@ from core.api.route import Route
 from core.errors import Corrupt, Unavailable
 from core.telemetry import batches
 from core.telemetry.batches import BATCH_BYTES_MAX, Batch, Reading
-from ringstack.services.telemetry.collection import servers
-from ringstack.services.telemetry.collection.resource_registry import (
-    MeteredResource,
-    ResourceRegistry,
-    ResourceSample,
-)
+from ringstack.services.telemetry.collection import resource_registry, servers
 from ringstack.services.telemetry.contract import SignedBatch
 from ringstack.services.telemetry.service import Service
 from ringstack.services.telemetry.settings import settings_of
@@ -40,7 +35,7 @@ class HostCalls:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._registry = ResourceRegistry(service)
+        self._registry = resource_registry.ResourceRegistry(service)
 
     def routes(self) -> list[Route]:
         path = "/host/{host}"
@@ -99,13 +94,13 @@ class HostCalls:
             raise bad_request("The batch contains invalid values.")
 
     def _samples_of(
-        self, batch: Batch, readings: Sequence[tuple[MeteredResource, Reading]]
-    ) -> list[ResourceSample]:
+        self, batch: Batch, readings: Sequence[tuple[resource_registry.MeteredResource, Reading]]
+    ) -> list[resource_registry.ResourceSample]:
         meters = frozenset(settings_of(self._service).servers.meters)
         samples = []
         for resource, reading in readings:
             if values := {name: value for name, value in reading.values.items() if name in meters}:
-                samples.append(ResourceSample(resource, batch.taken_us, values))
+                samples.append(resource_registry.ResourceSample(resource, batch.taken_us, values))
         return samples
 
 

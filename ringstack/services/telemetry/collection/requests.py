@@ -14,12 +14,9 @@ import sqlalchemy as sa
 
 from core.auth.service_token import SERVICE
 from core.errors import RingstackError
+from ringstack.services.telemetry.collection import resource_registry
 from ringstack.services.telemetry.collection.meters import API_DURATION, API_ERRORS, API_REQUEST
 from ringstack.services.telemetry.collection.pollsters import BATCH_SIZE, caller_resource
-from ringstack.services.telemetry.collection.resource_registry import (
-    ResourceRegistry,
-    ResourceSample,
-)
 from ringstack.services.telemetry.service import Service
 from ringstack.services.telemetry.settings import settings_of
 
@@ -38,10 +35,10 @@ class RequestCounter:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._registry = ResourceRegistry(service)
+        self._registry = resource_registry.ResourceRegistry(service)
         self._totals: dict[str, dict[str, float]] = defaultdict(_no_requests)  # By project.
         # Unwritten samples, retried with the same timestamp so that they count once.
-        self._unwritten: list[ResourceSample] = []
+        self._unwritten: list[resource_registry.ResourceSample] = []
 
     def count(self, project_id: str, status: int, duration_s: float) -> None:
         """Count one request, unless it has no project or comes from a service."""
@@ -61,7 +58,7 @@ class RequestCounter:
         counted, self._totals = self._totals, defaultdict(_no_requests)
         now_us, enabled_meters = self._service.now_us(), settings_of(self._service).traffic
         self._unwritten = [
-            ResourceSample(caller_resource(project, now_us), now_us, values)
+            resource_registry.ResourceSample(caller_resource(project, now_us), now_us, values)
             for project, totals in counted.items()
             if (values := {name: totals[name] for name in totals if name in enabled_meters})
         ]

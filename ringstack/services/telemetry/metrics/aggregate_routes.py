@@ -22,6 +22,7 @@ from ringstack.services.telemetry.metrics import (
     resource_history,
     resources,
     selection,
+    validators,
 )
 from ringstack.services.telemetry.metrics.fault import InputFault, MetricFault
 from ringstack.services.telemetry.metrics.operations import OperationsParser, Reference
@@ -30,13 +31,6 @@ from ringstack.services.telemetry.metrics.reading import (
     ReferencedMetric,
     build_job,
     require_result,
-)
-from ringstack.services.telemetry.metrics.validators import (
-    body_of,
-    text,
-    typed_fields,
-    unchecked,
-    uuid_text,
 )
 from ringstack.services.telemetry.service import Component
 from ringstack.services.telemetry.tables.metric import ResourceRow
@@ -48,9 +42,9 @@ ByResource = dict[str, list[ReferencedMetric]]  # By resource ID.
 class AggregatesBody(TypedDict):
     """The body of an aggregates request."""
 
-    operations: Annotated[object, unchecked]
-    resource_type: NotRequired[Annotated[str, text()]]
-    search: NotRequired[Annotated[object, unchecked]]
+    operations: Annotated[object, validators.unchecked]
+    resource_type: NotRequired[Annotated[str, validators.text()]]
+    search: NotRequired[Annotated[object, validators.unchecked]]
 
 
 class AggregateQuery(NamedTuple):
@@ -84,7 +78,7 @@ class Aggregates(Component):
         options = reading.parse_measures_query(self._service, call)
         if options.fill is None and options.overlap is None:
             options = options._replace(fill="dropna")
-        body = typed_fields(AggregatesBody)(body_of(call), ())
+        body = validators.typed_fields(AggregatesBody)(validators.body_of(call), ())
         reader = OperationsParser()
         operations = reader.operations(body["operations"], ("operations",))
         groups = sorted(set(call.query.values("groupby")))
@@ -107,7 +101,7 @@ class Aggregates(Component):
 
     async def _aggregate_by_ids(self, call: ApiRequest, query: AggregateQuery) -> Any:
         references = query.references
-        names = [uuid_text(name) or "" for name, _ in references]
+        names = [validators.uuid_text(name) or "" for name, _ in references]
         if "" in names:
             description = {"reason": "badly formed hexadecimal UUID string", "detail": references}
             raise MetricFault(400, {"cause": "Invalid metric references", **description})

@@ -18,16 +18,8 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
 from ringstack.services.telemetry import tables
-from ringstack.services.telemetry.metrics import archive_policy
+from ringstack.services.telemetry.metrics import archive_policy, validators
 from ringstack.services.telemetry.metrics.fault import MetricFault
-from ringstack.services.telemetry.metrics.validators import (
-    body_of,
-    integer,
-    list_of,
-    one_of,
-    text,
-    typed_fields,
-)
 from ringstack.services.telemetry.service import Component
 from ringstack.services.telemetry.tables.metric import ArchivePolicyRow, ArchivePolicyRuleRow
 
@@ -40,31 +32,33 @@ ITEM_PATH, RULE_PATH = f"{COLLECTION_PATH}/{{name}}", f"{RULES_PATH}/{{name}}"
 RULES_MAX = 1000
 
 
-NewName = Annotated[str, text(255, 1)]
+NewName = Annotated[str, validators.text(255, 1)]
 
 
 class CreateBody(TypedDict):
     """The body that creates an archive policy."""
 
     name: NewName
-    back_window: NotRequired[Annotated[int, integer(0)]]
+    back_window: NotRequired[Annotated[int, validators.integer(0)]]
     definition: archive_policy.Definition
-    aggregation_methods: NotRequired[Annotated[list[str], list_of(one_of(archive_policy.CHOICES))]]
+    aggregation_methods: NotRequired[
+        Annotated[list[str], validators.list_of(validators.one_of(archive_policy.CHOICES))]
+    ]
 
 
 class UpdateBody(TypedDict):
     """The body that updates an archive policy."""
 
     definition: archive_policy.Definition
-    back_window: NotRequired[Annotated[int, integer(0)]]
+    back_window: NotRequired[Annotated[int, validators.integer(0)]]
 
 
 class RuleBody(TypedDict):
     """The body that creates an archive policy rule."""
 
     name: NewName
-    metric_pattern: Annotated[str, text()]
-    archive_policy_name: Annotated[str, text()]
+    metric_pattern: Annotated[str, validators.text()]
+    archive_policy_name: Annotated[str, validators.text()]
 
 
 class RenameBody(TypedDict):
@@ -127,7 +121,7 @@ class ArchivePolicies(Component):
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create an archive policy."""
         call.allow()
-        body = typed_fields(CreateBody)(body_of(call), ())
+        body = validators.typed_fields(CreateBody)(validators.body_of(call), ())
         methods = body.get("aggregation_methods", archive_policy.DEFAULT_METHODS)
         definition = _spans_of(body["definition"])
         row: ArchivePolicyRow = {
@@ -161,7 +155,7 @@ class ArchivePolicies(Component):
         call.allow()
         async with self._database.read() as db:
             await self._load_addressed(db, call)
-        body = typed_fields(UpdateBody)(body_of(call), ())
+        body = validators.typed_fields(UpdateBody)(validators.body_of(call), ())
         async with self._database.write() as db:
             row = await self._load_addressed(db, call)
             spans = _spans_of(body["definition"])
@@ -196,7 +190,7 @@ class ArchivePolicies(Component):
     async def create_rule(self, call: ApiRequest) -> ApiResponse:
         """Create an archive policy rule."""
         call.allow()
-        row = typed_fields(RuleBody)(body_of(call), ())
+        row = validators.typed_fields(RuleBody)(validators.body_of(call), ())
         async with self._database.write() as db:
             if await rows.first_by(db, POLICIES, name=row["archive_policy_name"]) is None:
                 cause = "Archive policy does not exist"
@@ -227,7 +221,7 @@ class ArchivePolicies(Component):
         call.allow()
         async with self._database.read() as db:
             await self._require_rule(db, call)
-        name = typed_fields(RenameBody)(body_of(call), ())["name"]
+        name = validators.typed_fields(RenameBody)(validators.body_of(call), ())["name"]
         async with self._database.write() as db:
             row = await self._require_rule(db, call)
             if await rows.first_by(db, RULES, name=name) is not None:

@@ -15,18 +15,12 @@ from ringstack.services.telemetry.metrics import (
     quota,
     resources,
     selection,
+    validators,
 )
 from ringstack.services.telemetry.metrics.arguments import flag
 from ringstack.services.telemetry.metrics.fault import MetricFault, invalid_value
 from ringstack.services.telemetry.metrics.measures import MeasuresParser
 from ringstack.services.telemetry.metrics.resource_id import id_validator
-from ringstack.services.telemetry.metrics.validators import (
-    body_of,
-    identifier,
-    mapping,
-    typed_fields,
-    unchecked,
-)
 from ringstack.services.telemetry.service import Component
 from ringstack.services.telemetry.tables.metric import MetricRow
 
@@ -38,13 +32,13 @@ CREATE_BATCH_SIZE = 100  # Metrics created per transaction.
 class MetricEntry(metrics.MetricDefinition):
     """The measures of one metric, with its definition in case the metric must be created."""
 
-    measures: Annotated[object, unchecked]
+    measures: Annotated[object, validators.unchecked]
 
 
 def _metric_entry(value: Any, path: tuple[Any, ...]) -> MetricEntry:
     """Parse a list of measures, or an object with measures and a metric definition."""
     if isinstance(value, dict):
-        return typed_fields(MetricEntry)(value, path)
+        return validators.typed_fields(MetricEntry)(value, path)
     return {"measures": value}
 
 
@@ -64,7 +58,9 @@ class Batches(Component):
 
     async def by_id(self, call: ApiRequest) -> None:
         """Store measures from a body of the form `{metric ID: [measure, …]}`."""
-        body: dict[str, object] = mapping(identifier, unchecked, METRICS_MAX)(body_of(call), ())
+        body: dict[str, object] = validators.mapping(
+            validators.identifier, validators.unchecked, METRICS_MAX
+        )(validators.body_of(call), ())
         async with self._database.read() as db:
             metric_rows = await metrics.fetch_in_batches(db, "id", list(body))
             if missing := sorted(set(body) - {row["id"] for row in metric_rows}):
@@ -90,9 +86,9 @@ class Batches(Component):
             original[resolved_id] = value
             return resolved_id
 
-        inner = mapping(metrics.metric_name, _metric_entry, METRICS_MAX)
-        outer = mapping(resolve_resource_id, inner, METRICS_MAX)
-        body: EntriesByResource = outer(body_of(call), ())
+        inner = validators.mapping(metrics.metric_name, _metric_entry, METRICS_MAX)
+        outer = validators.mapping(resolve_resource_id, inner, METRICS_MAX)
+        body: EntriesByResource = outer(validators.body_of(call), ())
         if sum(map(len, body.values())) > METRICS_MAX:
             raise invalid_value(f"more than {METRICS_MAX} metrics in one request", ())
         reader = MeasuresParser(self._service.now_us() * 1000)

@@ -23,16 +23,11 @@ from ringstack.services.telemetry.metrics import (
     quota,
     reading,
     resources,
+    validators,
 )
 from ringstack.services.telemetry.metrics.fault import MetricFault
 from ringstack.services.telemetry.metrics.paging import next_link, parse_page
 from ringstack.services.telemetry.metrics.resource_id import id_validator
-from ringstack.services.telemetry.metrics.validators import (
-    body_of,
-    typed_fields,
-    unchecked,
-    uuid_text,
-)
 from ringstack.services.telemetry.service import Component
 from ringstack.services.telemetry.tables.metric import MetricRow, ResourceRow
 
@@ -59,7 +54,7 @@ FILTERS = SORTS | by_name(
 class CreateBody(metrics.NamedDefinition):
     """The body that creates a metric. The validator of `resource_id` depends on the caller."""
 
-    resource_id: NotRequired[Annotated[str, unchecked]]
+    resource_id: NotRequired[Annotated[str, validators.unchecked]]
 
 
 class Metrics(Component):
@@ -88,7 +83,7 @@ class Metrics(Component):
     ) -> tuple[MetricRow, ResourceRow | None]:
         """Return the metric in the path and its resource, after checking policy."""
         if (name := call.variables.get("metric_id")) is not None:
-            row = await rows.first_by(db, METRICS, id=uuid_text(name) or "")
+            row = await rows.first_by(db, METRICS, id=validators.uuid_text(name) or "")
         else:
             _, resource = await resources.load_from_path(db, call)
             name = call.variables["name"]
@@ -135,7 +130,9 @@ class Metrics(Component):
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a metric, optionally attached to a resource."""
         parse_id = id_validator(creator.creator_of(call.identity))
-        body = typed_fields(CreateBody, resource_id=parse_id)(body_of(call), ())
+        body = validators.typed_fields(CreateBody, resource_id=parse_id)(
+            validators.body_of(call), ()
+        )
         call.allow()
         name, owner = body.get("name"), body.get("resource_id")
         if owner is not None and name is None:
@@ -187,7 +184,7 @@ class Metrics(Component):
         """Add metrics to a resource."""
         async with self._database.read() as db:
             await resources.load_allowed(db, call)
-        new_metrics = metrics.BY_NAME(body_of(call), ())
+        new_metrics = metrics.BY_NAME(validators.body_of(call), ())
         async with self._database.write() as db:
             _, resource = await resources.load_allowed(db, call)
             await quota.check(db, call)
@@ -201,7 +198,7 @@ class Metrics(Component):
             row, _ = await self._load_addressed(db, call)
             policies = await metrics.policies_of(db, [row])
         parser = measures.MeasuresParser(self._service.now_us() * 1000)
-        points = await parser.parse(body_of(call))
+        points = await parser.parse(validators.body_of(call))
         await measures.store_points(self._service, {row["id"]: row}, policies, {row["id"]: points})
 
     async def get_measures(self, call: ApiRequest) -> bytes:

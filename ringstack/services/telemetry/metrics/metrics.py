@@ -17,20 +17,13 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from ringstack.services.telemetry import tables
-from ringstack.services.telemetry.metrics import archive_policy, creator
-from ringstack.services.telemetry.metrics.archive_policies import (
-    no_such_policy,
-    policy_for,
-    rules_in_order,
+from ringstack.services.telemetry.metrics import (
+    archive_policies,
+    archive_policy,
+    creator,
+    validators,
 )
 from ringstack.services.telemetry.metrics.fault import MetricFault, invalid_value
-from ringstack.services.telemetry.metrics.validators import (
-    Path,
-    mapping,
-    text,
-    typed_fields,
-    uuid_text,
-)
 from ringstack.services.telemetry.service import Service
 from ringstack.services.telemetry.tables.metric import (
     UNIT_CHARS,
@@ -49,9 +42,9 @@ BATCH_SIZE = 500
 METRICS_MAX = 200  # Per resource in one request.
 
 
-def metric_name(value: Any, path: Path = ()) -> str:
+def metric_name(value: Any, path: validators.Path = ()) -> str:
     """Validate a metric name, or raise Fault 400."""
-    name = text(255)(value, path)
+    name = validators.text(255)(value, path)
     if "/" in name:
         raise invalid_value("'/' is not supported in metric name", path)
     return name
@@ -60,8 +53,8 @@ def metric_name(value: Any, path: Path = ()) -> str:
 class MetricDefinition(TypedDict):
     """The properties that a client can choose for a new metric."""
 
-    archive_policy_name: NotRequired[Annotated[str, text()]]
-    unit: NotRequired[Annotated[str, text(UNIT_CHARS)]]
+    archive_policy_name: NotRequired[Annotated[str, validators.text()]]
+    unit: NotRequired[Annotated[str, validators.text(UNIT_CHARS)]]
 
 
 class NamedDefinition(MetricDefinition):
@@ -73,21 +66,23 @@ class NamedDefinition(MetricDefinition):
 MetricSpecs = Mapping[str, str | MetricDefinition]  # A metric ID or a definition, by metric name.
 
 
-def _metric_spec(value: Any, path: Path) -> str | MetricDefinition:
+def _metric_spec(value: Any, path: validators.Path) -> str | MetricDefinition:
     """Parse the ID of an existing metric, or the definition of a new one."""
     if isinstance(value, dict):
-        definition = typed_fields(NamedDefinition)(value, path)
+        definition = validators.typed_fields(NamedDefinition)(value, path)
         if definition.get("name", path[-1]) != path[-1]:
             reason = "the metric's name must equal its key in `metrics`"
             raise invalid_value(reason, (*path, "name"))
         return definition
-    name = uuid_text(value)
+    name = validators.uuid_text(value)
     if name is None:
         raise invalid_value("expected a dictionary", path)
     return name
 
 
-BY_NAME: Callable[[Any, Path], MetricSpecs] = mapping(metric_name, _metric_spec, METRICS_MAX)
+BY_NAME: Callable[[Any, validators.Path], MetricSpecs] = validators.mapping(
+    metric_name, _metric_spec, METRICS_MAX
+)
 
 
 def no_such_metric(name: object, status: int = 404) -> MetricFault:
@@ -117,9 +112,10 @@ async def create(
         Fault: 400 if a metric has no archive policy, or 409 if its resource already has that name.
     """
     explicit_policies = {spec.definition.get("archive_policy_name") for spec in specs}
-    rules = await rules_in_order(db) if None in explicit_policies else []
+    rules = await archive_policies.rules_in_order(db) if None in explicit_policies else []
     policies = [
-        spec.definition.get("archive_policy_name") or policy_for(rules, spec.name) for spec in specs
+        spec.definition.get("archive_policy_name") or archive_policies.policy_for(rules, spec.name)
+        for spec in specs
     ]
     policy_rows = await rows.filter_in(db, POLICIES, "name", sorted(set(policies)))
     existing_policies = {row["name"] for row in policy_rows}
@@ -129,7 +125,7 @@ async def create(
     new_rows = []
     for spec, policy in zip(specs, policies, strict=True):
         if policy not in existing_policies:
-            raise no_such_policy(policy)
+            raise archive_policies.no_such_policy(policy)
         if (spec.resource_id, spec.name) in used_names:
             raise duplicate_name(spec.name or "")
         row: MetricRow = {

@@ -17,6 +17,7 @@ from core.json_types import JsonObject
 from core.sql import rows
 from core.sql.database import Connection
 from ringstack.services.telemetry import tables
+from ringstack.services.telemetry.metrics import validators
 from ringstack.services.telemetry.metrics.attributes import (
     ATTRIBUTES_MAX,
     SpecWithFill,
@@ -26,13 +27,6 @@ from ringstack.services.telemetry.metrics.attributes import (
     parse_specs,
 )
 from ringstack.services.telemetry.metrics.fault import InputFault, MetricFault, invalid_value
-from ringstack.services.telemetry.metrics.validators import (
-    body_of,
-    list_of,
-    one_of,
-    text,
-    typed_fields,
-)
 from ringstack.services.telemetry.service import Component
 from ringstack.services.telemetry.tables.metric import (
     AttributeSpec,
@@ -61,19 +55,19 @@ def _attribute(value: Any, path: tuple[Any, ...]) -> str:
 class CreateBody(TypedDict):
     """The body that creates a resource type."""
 
-    name: Annotated[str, text(255, 1)]
+    name: Annotated[str, validators.text(255, 1)]
     attributes: NotRequired[Annotated[dict[str, AttributeSpec], parse_specs]]
 
 
 class PatchOperation(TypedDict):
     """A JSON patch operation on a resource type. `path` is reduced to the attribute's name."""
 
-    op: Annotated[str, one_of({"add", "remove"})]
+    op: Annotated[str, validators.one_of({"add", "remove"})]
     path: Annotated[str, _attribute]
     value: NotRequired[Annotated[SpecWithFill, partial(parse_spec, options=True)]]
 
 
-PATCH_BODY = list_of(typed_fields(PatchOperation), max_items=ATTRIBUTES_MAX)
+PATCH_BODY = validators.list_of(validators.typed_fields(PatchOperation), max_items=ATTRIBUTES_MAX)
 
 
 def render_resource_type(row: ResourceTypeRow) -> JsonObject:
@@ -169,7 +163,7 @@ class ResourceTypes(Component):
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create a resource type."""
         call.allow()
-        body = typed_fields(CreateBody)(body_of(call), ())
+        body = validators.typed_fields(CreateBody)(validators.body_of(call), ())
         row: ResourceTypeRow = {"name": body["name"], "attributes": body.get("attributes", {})}
         if "/" in row["name"]:
             raise invalid_value("'/' is not supported in resource type", ("name",))
@@ -197,7 +191,7 @@ class ResourceTypes(Component):
         name = call.variables["name"]
         async with self._database.read() as db:
             row = await require_type(db, name)
-        changes: list[PatchOperation] = PATCH_BODY(body_of(call, PATCH_TYPE), ())
+        changes: list[PatchOperation] = PATCH_BODY(validators.body_of(call, PATCH_TYPE), ())
         if name == GENERIC:
             raise MetricFault(400, "Resource type generic cannot have custom attributes")
         started_us = self._service.now_us()

@@ -27,14 +27,7 @@ from ringstack.services.telemetry.alarms.fault import error_response, invalid, n
 from ringstack.services.telemetry.alarms.query import Condition
 from ringstack.services.telemetry.collection.resource_registry import METRICS, RESOURCES
 from ringstack.services.telemetry.metrics.rules import POLICY
-from ringstack.services.telemetry.samples import view
-from ringstack.services.telemetry.samples.messages import (
-    NEWEST,
-    STATISTICS,
-    NewestRequest,
-    PointStatistics,
-    StatisticsRequest,
-)
+from ringstack.services.telemetry.samples import messages, view
 from ringstack.services.telemetry.samples.selection import (
     END_US,
     Selection,
@@ -171,8 +164,8 @@ class Samples(Component):
     async def _newest(self, call: ApiRequest, selected: Selection, limit: int) -> list[JsonObject]:
         meters = await self._select_meters(call, selected)
         span_ns = selected.start_us * 1000, selected.stop_us * 1000
-        request = NewestRequest(list(meters), *span_ns, limit)
-        newest_points = await self._service.measures.calculate(NEWEST, request)
+        request = messages.NewestRequest(list(meters), *span_ns, limit)
+        newest_points = await self._service.measures.calculate(messages.NEWEST, request)
         return [view.sample(meters[name], time_ns, value) for time_ns, name, value in newest_points]
 
     async def samples(self, call: ApiRequest) -> list[JsonObject]:
@@ -206,12 +199,12 @@ class Samples(Component):
         groups = {key: number for number, key in enumerate(dict.fromkeys(keys.values()))}
         numbers = {name: groups[key] for name, key in keys.items()}
         span_ns = selected.start_us * 1000, selected.stop_us * 1000
-        request = StatisticsRequest(numbers, *span_ns, period_s * view.SECOND_NS)
+        request = messages.StatisticsRequest(numbers, *span_ns, period_s * view.SECOND_NS)
         group_fields = [dict(zip(group_by, key, strict=True)) or None for key in groups]
         unit = next((row["unit"] for row in meters.values()), None)
-        periods = await self._service.measures.calculate(STATISTICS, request)
+        periods = await self._service.measures.calculate(messages.STATISTICS, request)
         return [
-            view.statistics(PointStatistics(*stats), start_ns, period_s, functions)
+            view.statistics(messages.PointStatistics(*stats), start_ns, period_s, functions)
             | {"groupby": group_fields[group], "unit": unit}
             for group, start_ns, stats in periods
         ]

@@ -15,18 +15,11 @@ from functools import partial
 from core.env import Env
 from core.errors import Corrupt, RingstackError
 from core.observability.damage import DAMAGE, TELEMETRY
+from ringstack.services.telemetry.store import merging
 from ringstack.services.telemetry.store.block import BlockWriter
 from ringstack.services.telemetry.store.head import Head
 from ringstack.services.telemetry.store.journal import CONTAINER, Journal
 from ringstack.services.telemetry.store.manifest import BlockRef, Manifest, Run
-from ringstack.services.telemetry.store.merging import (
-    Part,
-    add_head,
-    add_part,
-    batch_by_points,
-    first_run_to_merge,
-    parts_of,
-)
 from ringstack.services.telemetry.store.reader import (
     BlockReader,
     ChunkRef,
@@ -111,7 +104,7 @@ class Compactor:
         writer, block_refs, keys = BlockWriter(), [], head.metrics()
         for start in range(0, len(keys), METRICS_PER_BATCH):
             batch = keys[start : start + METRICS_PER_BATCH]
-            add_batch = partial(add_head, writer, head, batch, oldest=not manifest.runs)
+            add_batch = partial(merging.add_head, writer, head, batch, oldest=not manifest.runs)
             await self._env.offload(add_batch)
             block_refs += await self._store(writer)
         writer.finish()
@@ -127,7 +120,7 @@ class Compactor:
         another process changed the manifest first.
         """
         manifest, tag = await self._journal.current()
-        start = first_run_to_merge([run.size for run in manifest.runs])
+        start = merging.first_run_to_merge([run.size for run in manifest.runs])
         if start is None:
             return False
         writer, block_refs = BlockWriter(), []
@@ -158,7 +151,7 @@ class Compactor:
                 for key in keys
                 for part in _located_parts(key, located[key], now_ns, oldest=oldest)
             )
-            for parts in batch_by_points((part, _points(part)) for part in all_parts):
+            for parts in merging.batch_by_points((part, _points(part)) for part in all_parts):
                 references = [reference for _, references in parts for reference in references]
                 yield parts, await self._reader.columns(references)
 
@@ -231,7 +224,7 @@ def _created_us(name: str) -> int:
     return int(name.removeprefix(BLOCKS).partition("-")[0], 16)
 
 
-_LocatedPart = tuple[Part, tuple[ChunkRef, ...]]
+_LocatedPart = tuple[merging.Part, tuple[ChunkRef, ...]]
 
 
 def _located_parts(
@@ -244,7 +237,7 @@ def _located_parts(
     chunk_refs = located.references
     chunks = [reference.chunk for reference in chunk_refs]
     is_reset = located.is_reset and not oldest
-    for part in parts_of(key, located.keep_s, chunks, now_ns, is_reset=is_reset):
+    for part in merging.parts_of(key, located.keep_s, chunks, now_ns, is_reset=is_reset):
         yield part, tuple(reference for reference in chunk_refs if part.overlaps(reference.chunk))
 
 
@@ -254,4 +247,6 @@ def _points(located_part: _LocatedPart) -> int:
 
 def _add_parts(writer: BlockWriter, parts: Iterable[_LocatedPart], columns: Columns) -> None:
     for part, references in parts:
-        add_part(writer, part, [decode_chunk(reference, columns) for reference in references])
+        merging.add_part(
+            writer, part, [decode_chunk(reference, columns) for reference in references]
+        )

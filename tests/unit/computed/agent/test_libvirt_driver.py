@@ -11,10 +11,7 @@ import pytest
 
 from computed.agent import libvirt_loader
 from computed.agent.domain_xml import HostSettings
-from computed.agent.libvirt_driver import (
-    LibvirtHypervisor,
-    connect_console,
-)
+from computed.agent.libvirt_driver import LibvirtHypervisor, connect_console
 from computed.agent.libvirt_session import GUEST_CALLS_MAX
 from computed.contract import Capacity
 from core.errors import NotFound, Unavailable

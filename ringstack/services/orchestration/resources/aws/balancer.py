@@ -17,6 +17,7 @@ from core.json_types import JsonObject
 from ringstack.services.ec2.mapping import ids, route_tables, security_groups
 from ringstack.services.ec2.mapping.vpcs import external_network
 from ringstack.services.orchestration.db.stacks import CHECK
+from ringstack.services.orchestration.resources import octavia
 from ringstack.services.orchestration.resources.aws import target_groups
 from ringstack.services.orchestration.resources.aws.common import (
     TAGS,
@@ -51,18 +52,10 @@ from ringstack.services.orchestration.resources.base import (
 )
 from ringstack.services.orchestration.resources.network import BASE as NETWORKS
 from ringstack.services.orchestration.resources.network import LIST
-from ringstack.services.orchestration.resources.octavia import (
-    BASE,
-    FIXED_TEXT,
-    PORT,
-    call,
-    choice,
-    is_active,
-)
 from ringstack.services.orchestration.template.resolver import has_unknown
 
 BALANCERS, LISTENERS, POLICIES = (
-    f"{BASE}/{n}" for n in ("loadbalancers", "listeners", "l7policies")
+    f"{octavia.BASE}/{n}" for n in ("loadbalancers", "listeners", "l7policies")
 )
 PRIORITY_MAX = 50_000
 SETTINGS = {
@@ -95,7 +88,7 @@ ACTIONS = Property(
         ),
         "RedirectConfig": Property(
             "map",
-            parts={"StatusCode": choice("HTTP_301 HTTP_302")}
+            parts={"StatusCode": octavia.choice("HTTP_301 HTTP_302")}
             | optional_strings("Host", "Path", "Port", "Protocol", "Query"),
         ),
         "FixedResponseConfig": Property(
@@ -162,7 +155,7 @@ class LoadBalancer(BalancerPart):
 
     path = BALANCERS
     properties: ClassVar = {
-        "Name": FIXED_TEXT,
+        "Name": octavia.FIXED_TEXT,
         "Type": limited_to("application network", "gateway", REPLACE, default="application"),
         "Scheme": limited_to("internet-facing internal", "", REPLACE, default="internet-facing"),
         "IpAddressType": limited_to("ipv4", "dualstack", UNSUPPORTED, default="ipv4"),
@@ -215,7 +208,7 @@ class LoadBalancer(BalancerPart):
             "description": context.properties["Type"],
             "vip_subnet_id": (await self._subnet_ids(context))[0],
         }
-        balancer = (await call(context, "POST", BALANCERS, {"loadbalancer": fields}))[
+        balancer = (await octavia.call(context, "POST", BALANCERS, {"loadbalancer": fields}))[
             "loadbalancer"
         ]
         if context.properties["Scheme"] != "internal":
@@ -248,7 +241,7 @@ class LoadBalancer(BalancerPart):
         for entry in (await self._show(context))["listeners"]:
             listener = await _listener(context, entry["id"])
             await put_changes(context, LISTENERS, "listener", listener, timeouts)
-        return is_active(await self._show(context))
+        return octavia.is_active(await self._show(context))
 
     async def remove(self, context: ResourceContext) -> None:
         """Delete the load balancer and its floating IP, unless it has deletion protection."""
@@ -260,7 +253,7 @@ class LoadBalancer(BalancerPart):
             with contextlib.suppress(NotFound):
                 await context.request("DELETE", f"{NETWORKS}/floatingips/{floating_ip}")
         with contextlib.suppress(NotFound):  # An error would roll back the deletion above.
-            await call(context, "DELETE", f"{BALANCERS}/{_id_in(context.id)}?cascade=true")
+            await octavia.call(context, "DELETE", f"{BALANCERS}/{_id_in(context.id)}?cascade=true")
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         balancer = await self._show(context)
@@ -300,10 +293,10 @@ async def _sync_policy(
             position = 1 + sum(_priority(policy) < priority for policy in policies)
             body = {"name": context.id, "description": description, "position": position}
             body |= {**fields, "listener_id": _id_in(listener_arn)}
-            await call(context, "POST", POLICIES, {"l7policy": body})
+            await octavia.call(context, "POST", POLICIES, {"l7policy": body})
     for policy in current:
         if policy["description"] != description:
-            await call(context, "DELETE", f"{POLICIES}/{policy['id']}")
+            await octavia.call(context, "DELETE", f"{POLICIES}/{policy['id']}")
 
 
 def _priority(policy: JsonObject) -> int:
@@ -318,7 +311,7 @@ class Listener(BalancerPart):
     path = LISTENERS
     properties: ClassVar = {
         "LoadBalancerArn": PARENT_ARN,
-        "Port": PORT,
+        "Port": octavia.PORT,
         "Protocol": limited_to("HTTP HTTPS TCP", "TLS UDP TCP_UDP GENEVE", REPLACE, required=True),
         "DefaultActions": ACTIONS,
         "Certificates": Property("list", default=[], change=IN_PLACE, parts=CERTIFICATE),
@@ -354,7 +347,9 @@ class Listener(BalancerPart):
         if protocol != "TCP":
             headers = ("X-Forwarded-For", "X-Forwarded-Port", "X-Forwarded-Proto")
             fields["insert_headers"] = dict.fromkeys(headers, "true")
-        listener = (await call(context, "POST", LISTENERS, {"listener": fields}))["listener"]
+        listener = (await octavia.call(context, "POST", LISTENERS, {"listener": fields}))[
+            "listener"
+        ]
         return f"{arn.replace(':loadbalancer/', ':listener/')}/{listener['id']}"
 
     async def check_create_complete(self, context: ResourceContext) -> bool:
@@ -373,7 +368,7 @@ class Listener(BalancerPart):
         return await is_balancer_active(context, balancer_id)
 
     async def remove(self, context: ResourceContext) -> None:
-        await call(context, "DELETE", f"{LISTENERS}/{_id_in(context.id)}")
+        await octavia.call(context, "DELETE", f"{LISTENERS}/{_id_in(context.id)}")
 
     async def get_attributes(self, context: ResourceContext) -> dict[str, Any]:
         return {"ListenerArn": context.id}
@@ -466,7 +461,7 @@ class ListenerCertificate(ResourceType):
         await self._exchange(context, previous, context.properties["Certificates"])
 
     async def check_create_complete(self, context: ResourceContext) -> bool:
-        return is_active(await _listener(context, context.properties["ListenerArn"]))
+        return octavia.is_active(await _listener(context, context.properties["ListenerArn"]))
 
     async def remove(self, context: ResourceContext) -> None:
         await self._exchange(context, context.properties["Certificates"], ())

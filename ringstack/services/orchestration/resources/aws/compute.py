@@ -50,14 +50,9 @@ from ringstack.services.orchestration.resources.nova.server_interfaces import at
 from ringstack.services.orchestration.resources.nova.server_properties import NetworkSpec
 from ringstack.services.orchestration.resources.nova_api import BASE
 from ringstack.services.orchestration.template import user_data as user_data_format
+from ringstack.services.orchestration.template import value_checks
 from ringstack.services.orchestration.template.hot import section
 from ringstack.services.orchestration.template.resolver import UNKNOWN, has_unknown
-from ringstack.services.orchestration.template.value_checks import (
-    check_integer,
-    check_required,
-    check_scalar,
-    check_scalar_list,
-)
 
 DISK_KEYS = ("DeleteOnTermination", "Encrypted", "Iops", "SnapshotId", "VolumeSize", "VolumeType")
 INTERFACE_KEYS = (
@@ -372,15 +367,15 @@ def _check_entry(name: str, entry: Any, allowed_keys: Sequence[str], location: s
     """Raise TemplateFault if an item of the instance's list property `name` is malformed."""
     fields = validate_map(entry, allowed_keys, location)
     for key in fields.keys() - {"Ebs", "GroupSet", "Value"}:
-        check_scalar(fields[key], f"{location}.{key}")
-    check_integer(fields.get("DeviceIndex"), f"{location}.DeviceIndex")
-    check_scalar_list(fields.get("GroupSet") or [], f"{location}.GroupSet")
+        value_checks.check_scalar(fields[key], f"{location}.{key}")
+    value_checks.check_integer(fields.get("DeviceIndex"), f"{location}.DeviceIndex")
+    value_checks.check_scalar_list(fields.get("GroupSet") or [], f"{location}.GroupSet")
     if fields.get("Ebs") and fields["Ebs"] is not UNKNOWN:
         disk = section(fields["Ebs"], f"{location}.Ebs")
-        check_integer(disk.get("VolumeSize"), f"{location}.Ebs.VolumeSize")
-        check_scalar(disk.get("VolumeType"), f"{location}.Ebs.VolumeType")
+        value_checks.check_integer(disk.get("VolumeSize"), f"{location}.Ebs.VolumeSize")
+        value_checks.check_scalar(disk.get("VolumeType"), f"{location}.Ebs.VolumeType")
     if not fields.get("NetworkInterfaceId"):
-        check_required(entry, REQUIRED_KEYS.get(name, ()), location)
+        value_checks.check_required(entry, REQUIRED_KEYS.get(name, ()), location)
 
 
 def _user_data(user_data: str, metadata: Mapping[str, Any]) -> str:

@@ -24,6 +24,7 @@ from ringstack.services.ec2.mapping import (
 )
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.resources.aws import security_group
 from ringstack.services.orchestration.resources.aws.common import TAGS
 from ringstack.services.orchestration.resources.aws.mapped import (
     ASSOCIATION,
@@ -37,11 +38,6 @@ from ringstack.services.orchestration.resources.aws.mapped import (
     fetch,
     project_resources,
     text_tags,
-)
-from ringstack.services.orchestration.resources.aws.security_group import (
-    SecurityGroup,
-    SecurityGroupEgress,
-    SecurityGroupIngress,
 )
 from ringstack.services.orchestration.resources.base import (
     IN_PLACE,
@@ -518,9 +514,9 @@ RESOURCE_TYPES: dict[str, ResourceType] = {
     ASSOCIATION: SubnetRouteTableAssociation(),
     ROUTE: Route(),
     "AWS::EC2::NatGateway": NatGateway(),
-    "AWS::EC2::SecurityGroup": SecurityGroup(),
-    "AWS::EC2::SecurityGroupIngress": SecurityGroupIngress(),
-    "AWS::EC2::SecurityGroupEgress": SecurityGroupEgress(),
+    "AWS::EC2::SecurityGroup": security_group.SecurityGroup(),
+    "AWS::EC2::SecurityGroupIngress": security_group.SecurityGroupIngress(),
+    "AWS::EC2::SecurityGroupEgress": security_group.SecurityGroupEgress(),
     "AWS::EC2::NetworkInterface": NetworkInterface(),
     "AWS::EC2::EIP": Eip(),
     "AWS::EC2::EIPAssociation": EipAssociation(),

@@ -10,6 +10,7 @@ from core.errors import NotFound
 from ringstack.services.ec2.mapping import launch_templates
 from ringstack.services.orchestration.db import stacks
 from ringstack.services.orchestration.fault import TemplateFault
+from ringstack.services.orchestration.resources import scaling
 from ringstack.services.orchestration.resources.aws import launch as amazon_launch
 from ringstack.services.orchestration.resources.aws import target_groups
 from ringstack.services.orchestration.resources.aws.common import (
@@ -30,13 +31,6 @@ from ringstack.services.orchestration.resources.base import (
     replacing,
 )
 from ringstack.services.orchestration.resources.queue_resource import record_dropped
-from ringstack.services.orchestration.resources.scaling import (
-    AMAZON_GROUP,
-    MEMBER_DEFINITION,
-    PINNED,
-    AutoScalingGroup,
-    ScalingPolicy,
-)
 from ringstack.services.orchestration.resources.update_policy import ROLLING
 from ringstack.services.orchestration.template.definition import MEMBERS
 from ringstack.services.orchestration.template.environment import Environment
@@ -246,7 +240,7 @@ def _member_tags(context: ResourceContext) -> list[dict[str, Any]]:
     return [{"Key": key, "Value": value} for key, value in tags.items()]
 
 
-class BaseInstanceGroup(AutoScalingGroup):
+class BaseInstanceGroup(scaling.AutoScalingGroup):
     """Base class for scaling groups of EC2 instances."""
 
     attributes: ClassVar = {"InstanceList": "the comma-separated IP addresses of the instances"}
@@ -262,7 +256,7 @@ class BaseInstanceGroup(AutoScalingGroup):
         member_type = _mapped_member_type(context)
         if member_type is None:
             rolling = {"RollingUpdate": True} if ROLLING in self.update_policy(context) else {}
-            return {MEMBER_DEFINITION: {**definition, "properties": properties | rolling}}
+            return {scaling.MEMBER_DEFINITION: {**definition, "properties": properties | rolling}}
         for name in filter(properties.get, (ARNS, "LaunchTemplate")):
             text = f"{name} is not supported if the resource registry overrides {member_type}"
             raise TemplateFault(text, kind="NotSupported")
@@ -285,7 +279,7 @@ class BaseInstanceGroup(AutoScalingGroup):
             },
             "metadata": configuration["metadata"],
         }
-        return {MEMBER_DEFINITION: member}
+        return {scaling.MEMBER_DEFINITION: member}
 
     def mapped_member_tags(self, tags: list[Any]) -> list[Any]:
         """Return the tags that Heat passes to a member, given those of the group."""
@@ -305,11 +299,11 @@ class BaseInstanceGroup(AutoScalingGroup):
         the member type and the group has no rolling update policy.
         """
         context.data |= await self.prepare_update(context)
-        context.data[PINNED] = {}
-        definition = context.data[MEMBER_DEFINITION]
+        context.data[scaling.PINNED] = {}
+        definition = context.data[scaling.MEMBER_DEFINITION]
         if definition["type"] != MEMBER_TYPE and ROLLING not in self.update_policy(context):
             members = (await self.nested_stack(context))["definition"]["template"]["resources"]
-            context.data[PINNED] = {
+            context.data[scaling.PINNED] = {
                 name: _with_tags_of(definition, member)
                 for name, member in members.items()
                 if member["type"] == definition["type"]
@@ -371,7 +365,7 @@ class Group(BaseInstanceGroup):
         **TARGET_PROPERTIES,
         **not_implemented("InstanceId", "LoadBalancerNames"),
     }
-    attributes: ClassVar = {**AutoScalingGroup.attributes, **BaseInstanceGroup.attributes}
+    attributes: ClassVar = {**scaling.AutoScalingGroup.attributes, **BaseInstanceGroup.attributes}
 
     def mapped_member_tags(self, tags: list[Any]) -> list[Any]:
         group_tag = {"Key": "metering.AutoScalingGroupName", "Value": GROUP_REFERENCE}
@@ -437,7 +431,7 @@ class InstanceGroup(BaseInstanceGroup):
         return super().validate_properties(native, location)
 
 
-class Policy(ScalingPolicy):
+class Policy(scaling.ScalingPolicy):
     """AWS::AutoScaling::ScalingPolicy: a policy that resizes a scaling group."""
 
     template_properties: ClassVar = {
@@ -473,7 +467,7 @@ class Policy(ScalingPolicy):
 
 
 RESOURCE_TYPES: dict[str, ResourceType] = {
-    AMAZON_GROUP: Group(),
+    scaling.AMAZON_GROUP: Group(),
     LAUNCH_CONFIGURATION: LaunchConfiguration(),
     MEMBER_TYPE: Member(),
     "OS::Heat::InstanceGroup": InstanceGroup(),

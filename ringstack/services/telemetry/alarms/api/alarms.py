@@ -20,14 +20,7 @@ from core.sql.database import Connection
 from core.sql.paging import Column, PageRequest, fetch_page
 from ringstack.services.telemetry.alarms import action, alarms, queue_action, topic_action
 from ringstack.services.telemetry.alarms.alarms import CHANGES
-from ringstack.services.telemetry.alarms.api.view import (
-    ALL_PROJECTS_RULE,
-    alarm_view,
-    caller_actor,
-    redact_secrets,
-    reject_restricted_token,
-    restricted_project,
-)
+from ringstack.services.telemetry.alarms.api import view
 from ringstack.services.telemetry.alarms.definition import STATES, AlarmDefinition, parse_alarm
 from ringstack.services.telemetry.alarms.fault import invalid, not_authorized, not_implemented
 from ringstack.services.telemetry.alarms.query import (
@@ -89,7 +82,7 @@ class Alarms(Component):
             alarms.TABLE,
             call.variables["alarm_id"],
             lambda name: Fault(404, f"Alarm {name[:80]} not found"),
-            admin_rule=ALL_PROJECTS_RULE,
+            admin_rule=view.ALL_PROJECTS_RULE,
         )
         call.allow(of={"project_id": row["project_id"], "user_id": row["user_id"]})
         return row
@@ -103,7 +96,7 @@ class Alarms(Component):
             conditions.append(alarms.TABLE.c.project_id == project_id)
         request = _page_request(call, ALARM_FIELDS, alarms.TABLE.c.id)
         page = await fetch_page(self._database, sa.select(alarms.TABLE).where(*conditions), request)
-        return [alarm_view(call, row) for row in page.rows]
+        return [view.alarm_view(call, row) for row in page.rows]
 
     def _conditions(
         self, call: ApiRequest, filters: list[QueryFilter]
@@ -127,7 +120,7 @@ class Alarms(Component):
         if all_projects:
             call.allow("telemetry:get_alarms:all_projects", {"project_id": caller_project})
             return conditions, None if project_id == caller_project else project_id
-        if project_id != caller_project and restricted_project(call) is not None:
+        if project_id != caller_project and view.restricted_project(call) is not None:
             raise not_authorized("project", project_id)
         return conditions, project_id
 
@@ -139,7 +132,7 @@ class Alarms(Component):
         The actions of `stored` are accepted, so that an alarm can be disabled after the operator
         has forbidden one of them. Every delivery checks its destination again.
         """
-        reject_restricted_token(call)
+        view.reject_restricted_token(call)
         definition = parse_alarm(call.body)
         for state, urls in definition["actions"].items():
             accepted = set(map(action.render_action, stored["actions"][state] if stored else ()))
@@ -158,7 +151,7 @@ class Alarms(Component):
             return
         if (recipient := action.recipient_of(url)) is None:
             webhooks = settings_of(self._service).webhooks
-            is_admin = restricted_project(call) is None
+            is_admin = view.restricted_project(call) is None
             action.check(url, webhooks.allow, webhooks.ports, is_admin=is_admin)
             return
         try:
@@ -176,12 +169,12 @@ class Alarms(Component):
 
     async def create(self, call: ApiRequest) -> ApiResponse:
         """Create an alarm."""
-        actor = caller_actor(call)
+        actor = view.caller_actor(call)
         call.allow(of={"project_id": actor.project_id})
         definition = await self._parse_definition(call)
         for name, caller in _owner_columns(actor):
             definition[name] = definition[name] or caller
-            if definition[name] != caller and restricted_project(call) is not None:
+            if definition[name] != caller and view.restricted_project(call) is not None:
                 raise not_authorized(name.removesuffix("_id"), definition[name])
             if not definition[name]:  # The token has domain or system scope.
                 raise bad_request(f"{name} must be set")
@@ -194,15 +187,15 @@ class Alarms(Component):
     async def show(self, call: ApiRequest) -> JsonObject:
         """Return one alarm."""
         async with self._database.read() as db:
-            return alarm_view(call, await self._load_addressed(db, call))
+            return view.alarm_view(call, await self._load_addressed(db, call))
 
     async def replace(self, call: ApiRequest) -> JsonObject:
         """Replace an alarm's definition. A non-administrator caller becomes its owner."""
         async with self._database.read() as db:
             row = await self._load_addressed(db, call)
-        definition, actor = await self._parse_definition(call, row), caller_actor(call)
+        definition, actor = await self._parse_definition(call, row), view.caller_actor(call)
         for name, caller in _owner_columns(actor):
-            if restricted_project(call) is None:
+            if view.restricted_project(call) is None:
                 definition[name] = definition[name] or row[name]
             else:
                 definition[name] = caller
@@ -235,7 +228,7 @@ class Alarms(Component):
             row = await self._load_addressed(db, call)
             if not isinstance(state, str) or state not in STATES:
                 raise bad_request("state invalid")
-            await alarms.set_state(db, self._service, row, state, caller_actor(call))
+            await alarms.set_state(db, self._service, row, state, view.caller_actor(call))
         return state
 
     async def history(self, call: ApiRequest) -> list[JsonObject]:
@@ -245,7 +238,9 @@ class Alarms(Component):
             filters = _history_conditions(parse_filters(call.query))
             statement = sa.select(CHANGES).where(CHANGES.c.alarm_id == row["id"], *filters)
             page = await fetch_page(db, statement, _page_request(call, CHANGE_FIELDS, CHANGES.c.id))
-        return redact_secrets(call, row["project_id"], list(map(alarms.render_change, page.rows)))
+        return view.redact_secrets(
+            call, row["project_id"], list(map(alarms.render_change, page.rows))
+        )
 
 
 def _owner_columns(actor: alarms.Actor) -> list[tuple[Literal["user_id", "project_id"], str]]:

@@ -9,13 +9,7 @@ import pytest
 
 from proxy.s3.protocol.errors import S3Error
 from proxy.s3.protocol.form import FormParser, boundary_of
-from tests.unit.proxy.s3.post_forms import (
-    BOUNDARY,
-    encode_form,
-    outcome,
-    post_form,
-    signed_fields,
-)
+from tests.unit.proxy.s3.post_forms import BOUNDARY, encode_form, outcome, post_form, signed_fields
 from tests.unit.proxy.s3.s3_requests import BIG
 from tests.unit.proxy.s3.signer import ACCESS_KEY
 
