@@ -1,4 +1,4 @@
-"""Alembic migrations for stackd. A test checks that HEAD is the newest revision."""
+"""Alembic migrations for stacks. A test checks that HEAD is the newest revision."""
 
 from __future__ import annotations
 
