@@ -125,7 +125,8 @@ def test_pure_modules_import_only_values_from_impure_ones() -> None:
             if target is None or target.path.endswith("__init__.py") or target.pure:
                 continue
             is_allowed = name in ALLOWED_VALUES or {name, name.rpartition(".")[0]} & PLAIN_MODULES
-            is_row_type = ".tables." in name and name.rpartition(".")[2][0].isupper()
+            has_rows = ".tables." in name or ".read_model." in name
+            is_row_type = has_rows and name.rpartition(".")[2][0].isupper()
             assert is_allowed or is_row_type, f"{module.path} is pure and imports {name}"
 
 
