@@ -16,6 +16,9 @@ from pathlib import Path
 
 IDENTITY_BYTES_MAX = 128
 CIPHERS = "ECDHE-PSK-CHACHA20-POLY1305:ECDHE-PSK-AES256-CBC-SHA384:ECDHE-PSK-AES128-CBC-SHA256"
+# OpenSSL assigns SHA-256 to keys without their own hash, but prefers another hash if a certificate
+# is present. With another hash, it would look a key up and then continue without any proof of it.
+SUITES = b"TLS_AES_128_GCM_SHA256:TLS_CHACHA20_POLY1305_SHA256"
 _CALLBACK = ctypes.CFUNCTYPE(
     ctypes.c_uint, ctypes.c_void_p, ctypes.c_char_p, ctypes.POINTER(ctypes.c_ubyte), ctypes.c_uint
 )
@@ -73,37 +76,30 @@ class PskClient:
 class Psk:
     """Server-side pre-shared key lookup for one connection.
 
-    `identity` is the identity whose key the client has proved to know, or "" before `confirm`.
+    `identity` is the identity whose key the client has proved to know, or "" until then.
     """
 
     def __init__(self, key_of: Callable[[str], bytes]) -> None:
         self._key_of = key_of
         self._callback: object = None  # Keeps the callback alive while OpenSSL may call it.
-        self.identity = self._claimed = ""
+        self.identity = ""
 
     def find_key(self, identity: str) -> bytes:
         """Return the key for the identity that a client claims, or empty bytes if none."""
         key = self._key_of(identity) if len(identity) <= IDENTITY_BYTES_MAX else b""
-        self._claimed = identity if key else ""
+        self.identity = identity if key else ""
         return key
-
-    def confirm(self, tls: ssl.SSLObject | ssl.SSLSocket) -> None:
-        """Set `identity` if the completed handshake used the key.
-
-        A lookup is no proof: if the suite does not fit the key, OpenSSL uses the certificate.
-        OpenSSL reports a TLS 1.3 handshake with a key as a resumption.
-        """
-        suite, _, _ = tls.cipher() or ("", "", 0)
-        self.identity = self._claimed if tls.session_reused or "-PSK-" in suite else ""
 
     def install(self, context: ssl.SSLContext) -> None:
         """Enable pre-shared keys on a context that serves only this connection."""
         if sys.version_info >= (3, 13):
             context.set_psk_server_callback(lambda name: self.find_key(name or ""))
             return
-        self._callback = self._callback or _CALLBACK(self._provide_key)
+        library = _load_openssl()
         address = ctypes.c_void_p.from_address(id(context) + object.__basicsize__)
-        _load_openssl().SSL_CTX_set_psk_server_callback(address, self._callback)
+        library.SSL_CTX_set_ciphersuites(address, SUITES)
+        self._callback = _CALLBACK(self._provide_key)
+        library.SSL_CTX_set_psk_server_callback(address, self._callback)
 
     def _provide_key(
         self,
@@ -131,25 +127,20 @@ def _load_openssl() -> ctypes.CDLL:
     library.SSL_CTX_set_psk_server_callback.restype = None
     library.SSL_CTX_set_psk_client_callback.argtypes = [ctypes.c_void_p, _CLIENT_CALLBACK]
     library.SSL_CTX_set_psk_client_callback.restype = None
+    library.SSL_CTX_set_ciphersuites.argtypes = [ctypes.c_void_p, ctypes.c_char_p]
     return library
 
 
 def psk_context(psk: Psk, certificate_context: ssl.SSLContext | None = None) -> ssl.SSLContext:
     """Return a server TLS context for one connection with a pre-shared key.
 
-    If `certificate_context` is given, the connection also offers that context's certificate.
+    If `certificate_context` is given, that context is used and also offers its certificate.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    for each in filter(None, (context, certificate_context)):
-        each.minimum_version = ssl.TLSVersion.TLSv1_2
-        each.set_ciphers(CIPHERS if certificate_context is None else f"{CIPHERS}:ECDHE+AESGCM")
-        each.num_tickets = 0
-        psk.install(each)
-    if certificate_context is not None:
-        # A key needs a TLS 1.3 suite with SHA-256, which OpenSSL prefers only if it has no
-        # certificate. The callback runs after that choice, even if the client sends no name.
-        context.sni_callback = lambda tls, *_: setattr(tls, "context", certificate_context)
-        context.verify_mode = certificate_context.verify_mode
-        context.verify_flags = certificate_context.verify_flags
-        context.options = certificate_context.options
+    context = certificate_context or ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.set_ciphers(CIPHERS if certificate_context is None else f"{CIPHERS}:ECDHE+AESGCM")
+    if sys.version_info >= (3, 13) and certificate_context is not None:
+        context.maximum_version = ssl.TLSVersion.TLSv1_2  # The library cannot select `SUITES`.
+    context.num_tickets = 0
+    psk.install(context)
     return context

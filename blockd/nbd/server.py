@@ -308,8 +308,7 @@ class Handshake(asyncio.Protocol):
             return
         if self._transport is None or tls_transport is None:
             return
-        self._psk.confirm(session := tls_transport.get_extra_info("ssl_object"))
-        name = peer_name(session)
+        name = peer_name(tls_transport.get_extra_info("ssl_object"))
         if not self._psk.identity and not tls.admits(name):
             log.info("rejected a client with the certificate of %s", name)
             self.abort()

@@ -12,7 +12,7 @@ import pytest
 from blockd.nbd.psk import Psk, psk_context
 
 KEY = bytes(range(32))
-VERSIONS = pytest.mark.parametrize("version", ["-tls1_2", "-tls1_3"])
+VERSIONS = pytest.mark.parametrize("version", ["-tls1_2", "-no_tls1_1"], ids=["1.2", "newest"])
 
 
 def certificate(path: Path) -> str:
@@ -37,7 +37,6 @@ def handshake(own: str, *options: str) -> tuple[str, bool]:
             subprocess.Popen([*command, *options], stdin=subprocess.PIPE),
             context.wrap_socket(listener.accept()[0], server_side=True) as tls,
         ):
-            psk.confirm(tls)
             return psk.identity, bool(tls.getpeercert())
 
 
@@ -49,10 +48,11 @@ def test_only_the_right_key_is_accepted(tmp_path: Path, version: str) -> None:
         handshake(own, *options, "11" * 32)
 
 
-def test_identity_is_not_granted_if_the_suite_ignores_the_key(tmp_path: Path) -> None:
-    """OpenSSL looks the key up, but then continues with the certificate and no proof."""
-    options = ("-ciphersuites", "TLS_AES_256_GCM_SHA384", "-psk_identity", "export")
-    assert handshake(certificate(tmp_path / "own"), *options, "-psk", "11" * 32) == ("", False)
+def test_suite_that_would_ignore_the_key_is_rejected(tmp_path: Path) -> None:
+    """OpenSSL would look the key up, and then continue with the certificate and no proof."""
+    options = ("-tls1_3", "-ciphersuites", "TLS_AES_256_GCM_SHA384", "-psk_identity", "export")
+    with pytest.raises(ssl.SSLError):
+        handshake(certificate(tmp_path / "own"), *options, "-psk", "11" * 32)
 
 
 @VERSIONS
