@@ -9,7 +9,7 @@ import pytest
 from tests.suites import page, records
 from tests.suites.table import COMMON, SUITES, files_of
 from tests.support.plugins.long_plugin import LONG_TESTS
-from tests.tidy.source import PACKAGES, ROOT
+from tests.tidy.source import ROOT, modules
 
 
 def test_every_long_test_is_in_exactly_one_suite(pytestconfig: pytest.Config) -> None:
@@ -33,7 +33,8 @@ def test_file_patterns_match_files() -> None:
 def test_inputs_exist_and_include_every_package() -> None:
     inputs = {path for suite in SUITES.values() for path in f"{COMMON} {suite.inputs}".split()}
     assert [prefix for prefix in inputs if not any(ROOT.glob(f"{prefix}*"))] == []
-    assert {f"{package}/" for package in PACKAGES} <= inputs
+    uncovered = [module.path for module in modules() if not module.path.startswith(tuple(inputs))]
+    assert uncovered == ["ringstack/__init__.py"]
 
 
 def test_results_page_shows_the_records() -> None:
