@@ -12,7 +12,7 @@ import pytest
 from blockd.nbd.psk import Psk, psk_context
 
 KEY = bytes(range(32))
-VERSIONS = pytest.mark.parametrize("version", ["-tls1_2", "-no_tls1_1"], ids=["1.2", "newest"])
+VERSIONS = pytest.mark.parametrize("version", ["-tls1_2", "-no_ssl3"], ids=["1.2", "newest"])
 
 
 def certificate(path: Path) -> str:
