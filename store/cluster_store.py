@@ -8,7 +8,8 @@ version's blobs, is queued after the commit.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
-from typing import Any
+from contextlib import aclosing
+from typing import Any, cast
 
 from core.env import Buffer
 from core.errors import Refused, RingstackError
@@ -49,7 +50,7 @@ from store.objects.object_records import ObjectRecords, no_object, overflow_name
 from store.objects.object_update import update_metadata
 from store.objects.page_store import PageStore
 from store.objects.policy_transition import PolicyTransition
-from store.objects.reader_leases import ReaderLeases
+from store.objects.reader_leases import LeasedStream, ReaderLeases
 from store.objects.reaper import DELAY_S, Reaper
 from store.objects.version_listing import VersionListing
 from store.pending_changes import Kind
@@ -406,9 +407,9 @@ class ClusterStore:
         )
         if all(extent.policy == target_policy.id for extent in stored_object.record.manifest):
             return writer, None
-        return writer, await writer.write(
-            self.read(stored_object), hashed=False, inline_bytes_max=0
-        )
+        # After an error, the traceback would keep the stream and its reader lease alive.
+        async with aclosing(cast("LeasedStream[bytes]", self.read(stored_object))) as source:
+            return writer, await writer.write(source, hashed=False, inline_bytes_max=0)
 
     async def discard_objects(
         self, account: str, container: str, objects: Sequence[str], *, space: str = OBJECTS

@@ -51,7 +51,7 @@ def test_no_object_version_is_lost_or_resurrected(count: int) -> None:
 
 @pytest.mark.parametrize(
     "seeds",
-    [(7, 14, 31, 95), pytest.param(range(200), marks=pytest.mark.long)],
+    [(7, 14, 31, 95, 150), pytest.param(range(200), marks=pytest.mark.long)],
     ids=["few", "many"],
 )
 def test_moving_objects_between_policies_is_invisible_to_clients(seeds: Iterable[int]) -> None:
