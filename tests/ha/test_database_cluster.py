@@ -364,7 +364,9 @@ def unprivileged_cloud(data: Path) -> RunningCloud:
     os.chown(data, account.pw_uid, account.pw_gid)
     prefix = ["setpriv", f"--reuid={account.pw_uid}", f"--regid={account.pw_gid}", "--clear-groups"]
     prefix += ["env", f"HOME={data.parent}"]
-    probe = subprocess.run([*prefix, sys.executable, "-c", "import cli"], cwd="/", check=False)
+    probe = subprocess.run(
+        [*prefix, sys.executable, "-c", "import ringstack.cli"], cwd="/", check=False
+    )
     return RunningCloud(data, [] if probe.returncode else prefix)
 
 

@@ -26,7 +26,7 @@ RUNS = (
     ["tests/sim", "--ignore=tests/sim/test_plane.py", "-k", "not test_mutant_"],
     ["tests/sim/test_outages.py", "-m", "long"],
     [
-        *(f"tests/unit/proxy_{name}" for name in ("rebalance", "repair", "store", "sweep")),
+        "tests/unit/store",
         *("tests/unit/objectd", "tests/unit/volume", "tests/model/test_torn_log.py", "tests/fuzz"),
         *("tests/contract/test_index.py", "tests/property/test_keyed_lock.py"),
         "tests/model/test_listing.py",

@@ -15,7 +15,7 @@ COMMON = """core/ authd/ ring/ objectd/ store/ proxy/ pyproject.toml requirement
     ringstack/backup/ ringstack/baremetal_lab/ ringstack/cli/ ringstack/database_snapshot.py
     ringstack/fsck/ ringstack/ha/ ringstack/image_builder/ ringstack/machine/ ringstack/noded/
     ringstack/object_client/ ringstack/services/iam/ ringstack/settings/ ringstack/supervisor/
-    ringstack/upgrade/"""
+    ringstack/upgrade/ ringstack/services/queues/control_plane/"""
 COMPUTE = "volume/ blockd/ imaged/ networkd/ computed/"
 SERVICES = f"{COMPUTE} ringstack/services/"
 GUIDES = "docs/guides/ docs/examples/ docs/operations/"

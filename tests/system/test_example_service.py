@@ -238,8 +238,8 @@ def test_disabled_service_keeps_its_data(cloud: RunningCloud, admin: Client) -> 
 
 @pytest.mark.long
 def test_checks_that_follow_the_list_accept_the_service(source: Path) -> None:
-    files = ("unit/core/test_migration.py", "unit/core/test_data_format.py")
-    files += ("unit/apid/test_services.py", "security/test_access_matrix.py")
+    files = ("unit/core/sql/test_migration.py", "unit/core/test_data_format.py")
+    files += ("unit/ringstack/apid/test_services.py", "security/test_access_matrix.py")
     selection = "(journal and not postgresql) or stored_format or has_a_row"
     command = [sys.executable, "-m", "pytest", "-v", "-p", "no:cacheprovider", "-k", selection]
     command += [f"--basetemp={source}/tmp", *(f"{ROOT}/tests/{name}" for name in files)]

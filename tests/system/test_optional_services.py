@@ -22,7 +22,8 @@ ALL_OFF = [word for name in OPTIONAL for word in ("--without", name)]
 ALL_ON = [word for name in OPTIONAL for word in ("--with", name)]
 # The CLI shares modules with the operator API, so only its definition counts.
 PACKAGES = [entry.package for entry in SERVICES if entry.optional and entry.name != "operate"]
-OPTIONAL_IMPORT = re.compile(rf"import '((?:{'|'.join(PACKAGES)}|apid\.operate\.app)\b[\w.]*)'")
+MODULES = [*PACKAGES, "ringstack.apid.operate.app"]
+OPTIONAL_IMPORT = re.compile(rf"import '((?:{'|'.join(MODULES)})\b[\w.]*)'")
 
 
 @pytest.fixture

@@ -144,6 +144,7 @@ def calls_urandom(module: Module) -> bool:
         "authd",
         "ringstack/apid",
         "ringstack/services/iam",
+        "ringstack/services/queues/control_plane",
         "ringstack/dashboard",
         "ring",
         "objectd",

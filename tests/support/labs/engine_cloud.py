@@ -203,6 +203,7 @@ def engine_cloud(
     tool_install.debian(lambda: set() if shutil.which("nbdfuse") else {"libnbd-bin", "fuse3"})
     cloud = EngineCloud(directory / "data", qemu=qemu)
     if source:
+        # An old release has the directory at its earlier path.
         cloud.inside = ("env", f"PYTHONPATH={source}:{source}/tests/support/namespace_site")
     try:
         cloud.up(*options, guests=True)

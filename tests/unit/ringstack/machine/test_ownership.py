@@ -157,7 +157,7 @@ def test_command_for_root_cloud_reruns_with_sudo(
     installation.pid_file.write_text("1\n")
     arguments = [
         "-c",
-        f"import os, cli.main; os.geteuid = lambda: {OWNER_UID}; cli.main.main()",
+        f"import os, ringstack.cli.main as cli; os.geteuid = lambda: {OWNER_UID}; cli.main()",
         "status",
     ]
 

@@ -157,7 +157,7 @@ def test_resource_rows_per_project_are_limited(metric: GnocchiHarness) -> None:
 
 
 def test_api_process_does_not_import_numpy() -> None:
-    script = "import sys, meterd.app; print('numpy' in sys.modules)"
+    script = "import sys, ringstack.services.telemetry.app; print('numpy' in sys.modules)"
     result = subprocess.run(
         [sys.executable, "-c", script], capture_output=True, check=True, text=True
     )
