@@ -41,7 +41,10 @@ def verify(request: SignedRequest, secret: str, now_s: int) -> None:
         Refused: Either is invalid.
     """
     pairs, verb = request.headers.items(), request.verb.upper()
-    headers = {name.lower().strip().encode(): value.strip().encode() for name, value in pairs}
+    headers = {
+        name.lower().strip().encode(errors="replace"): value.strip().encode(errors="replace")
+        for name, value in pairs
+    }
     if (signed := verification.parse(headers, request.params)) is not None:
         # The signer receives a token, so a presigned request gets no longer lifetime.
         verification.check(signed._replace(expires=None), headers, None, now_s)

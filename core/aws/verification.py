@@ -91,7 +91,8 @@ def verify(
     body_hash: str,
 ) -> None:
     """Compare a checked signature with the expected one. `path` is canonical, `query` decoded."""
-    encoded = sigv4.canonical_query(pair for pair in query if pair[0] != "X-Amz-Signature")
+    unsigned = None if signed.expires is None else "X-Amz-Signature"
+    encoded = sigv4.canonical_query(pair for pair in query if pair[0] != unsigned)
     names = signed.signed_headers.encode()
     canonical = sigv4.canonical_request(method, path.encode(), encoded, headers, names, body_hash)
     expected = _signer(secret, signed.timestamp, signed.scope).sign(canonical)
