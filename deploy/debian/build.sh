@@ -84,7 +84,7 @@ stage() {
 }
 
 write_package() {
-    install -D -t "$root/DEBIAN" deploy/debian/{postinst,prerm,postrm}
+    install -D -t "$root/DEBIAN" deploy/debian/{preinst,postinst,prerm,postrm}
     sed -e "s/@VERSION@/$version/" -e "s/@ARCHITECTURE@/$architecture/" \
         -e "s/@SIZE@/$(du -sk --apparent-size "$root" | cut -f 1)/" \
         -e "s/@PYTHON@/$python_version/" -e "s/@NEXT_PYTHON@/3.$((${python_version#3.} + 1))/" \

@@ -304,7 +304,8 @@ class Daemon:
             )
         try:
             async with asyncio.timeout(CLEANUP_TIMEOUT_S):
-                await process.wait()
+                if await process.wait():
+                    log.error("cleanup of %s failed: see its log", self.spec.name)
         except TimeoutError:
             log.error("cleanup of %s timed out", self.spec.name)
             process.kill()

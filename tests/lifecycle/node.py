@@ -122,6 +122,7 @@ class Node(Container, abc.ABC):
         """Assert that no daemon has logged an error that the sandbox or a file's owner causes."""
         script = f"cat {DATA}*/logs/*.log; journalctl -u ringstack -u ringstack-agents"
         logs = self.run("sh", "-ec", script)
+        assert "No module named" not in logs, "A process outlived the files of its release."
         for error in ("Read-only file system", "Permission denied", "Operation not permitted"):
             lines = [line for line in logs.splitlines() if error in line]
             assert not lines, f"A daemon on {self.name} was denied access: {lines[0]}"
