@@ -271,6 +271,16 @@ def raise_for_status(service: str, reply: Reply, text: str = "") -> Reply:
     )
 
 
+def page_message(error: RingstackError) -> str:
+    """Return the message that a page shows for an error.
+
+    If the session has ended, re-raise the error, so that the console shows the login page.
+    """
+    if error.code == "LogIn":
+        raise error
+    return error.message
+
+
 def with_request_id(error: RingstackError, headers: Mapping[str, str]) -> RingstackError:
     """Attach the response's request ID to an error as a note, for the error page."""
     if request_id := headers.get("x-openstack-request-id") or headers.get("x-amz-request-id"):

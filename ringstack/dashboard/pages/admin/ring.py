@@ -14,7 +14,7 @@ from ringstack.dashboard.charts import ring_chart
 from ringstack.dashboard.form_values import is_number
 from ringstack.dashboard.pages.admin.common import STATES, call_api, headline, usage_percent
 from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import PREFIX, PageRequest
+from ringstack.dashboard.request_context import PREFIX, PageRequest, page_message
 
 SLICES = 256
 RING_ACTIONS: dict[str, tuple[str, str, Any]] = {
@@ -85,9 +85,7 @@ async def _stage_change(context: PageRequest, method: str, path: str, body: Any 
     try:
         await call_api(context, method, path, body)
     except RingstackError as error:
-        if error.code == "LogIn":
-            raise
-        return await change(context, error.message)
+        return await change(context, page_message(error))
     return login.redirect(f"{PREFIX}/ring/change")
 
 
@@ -135,9 +133,7 @@ async def ring_action(context: PageRequest) -> Response:
                 context, "POST", "/ring/apply", {"staged": context.form.get("staged", [])}
             )
         except RingstackError as error:
-            if error.code == "LogIn":
-                raise
-            return await change(context, error.message)
+            return await change(context, page_message(error))
         return login.redirect(f"{PREFIX}/ring")
     if action not in RING_ACTIONS:
         raise Refused("BadAction", "Unknown action.")

@@ -9,7 +9,7 @@ from core.errors import RingstackError
 from core.http.message import Response
 from ringstack.dashboard.pages.admin.common import call_api
 from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import PageRequest
+from ringstack.dashboard.request_context import PageRequest, page_message
 
 SEVERITIES = {"good": "", "older": "warn", "absent": "bad", "bad": "bad", "silent": "bad"}
 
@@ -33,9 +33,7 @@ async def explain_placement(context: PageRequest) -> Response:
         elif object_path:
             message = "Enter the object as BUCKET/NAME."
     except RingstackError as error:
-        if error.code == "LogIn":
-            raise
-        message = error.message
+        message = page_message(error)
     return await show(
         context,
         "why.html",

@@ -15,7 +15,7 @@ from ringstack.dashboard.pages.balancer.client import Resource, call_api, path_i
 from ringstack.dashboard.pages.compute.servers import list_usable_networks, server_names
 from ringstack.dashboard.pages.network import networks
 from ringstack.dashboard.render import confirm, show
-from ringstack.dashboard.request_context import PREFIX, PageRequest
+from ringstack.dashboard.request_context import PREFIX, PageRequest, page_message
 
 CONFIRMATIONS = {
     "delete": (
@@ -104,10 +104,8 @@ async def create_balancer(context: PageRequest) -> Response:
         if context.field("outside"):
             await _add_floating_ip(context, created["vip_port_id"])
     except Refused as error:
-        if error.code == "LogIn":
-            raise
         note = "The load balancer was created without a floating IP. " if page is balancer else ""
-        return await page(context, note + error.message)
+        return await page(context, note + page_message(error))
     return login.redirect(f"{PREFIX}/load-balancer/{created['id']}")
 
 

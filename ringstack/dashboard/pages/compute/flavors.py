@@ -9,7 +9,7 @@ from core.http.message import Response
 from ringstack.dashboard import login
 from ringstack.dashboard.pages.compute.servers import ROWS_MAX, call_api
 from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each
+from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, page_message
 
 DEFAULTS = {"name": "", "vcpus": "1", "ram": "1024", "disk": "10"}
 
@@ -42,9 +42,7 @@ async def create_flavor(context: PageRequest) -> Response:
     try:
         await call_api(context, "POST", "/flavors", {"flavor": spec})
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await flavors(context, error.message)
+        return await flavors(context, page_message(error))
     return login.redirect(f"{PREFIX}/flavors")
 
 

@@ -21,6 +21,7 @@ from ringstack.dashboard.request_context import (
     PageRequest,
     delete_each,
     error_message_of,
+    page_message,
     raise_for_status,
 )
 
@@ -232,9 +233,7 @@ async def act(context: PageRequest) -> Response:
     except NotFound:
         raise
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await image(context, error.message)
+        return await image(context, page_message(error))
     return login.redirect(image_url(context.path_params["image"]))
 
 

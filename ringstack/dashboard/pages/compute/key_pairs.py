@@ -10,7 +10,7 @@ from core.http.message import Response
 from ringstack.dashboard import login
 from ringstack.dashboard.pages.compute.servers import ROWS_MAX, call_api
 from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each
+from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, page_message
 
 IMPORT_VERSION = "2.92"  # Allows "@" and "." in names, but no longer generates keys.
 
@@ -67,9 +67,7 @@ async def generate(context: PageRequest) -> Response:
     try:
         key_pair = await create(context, context.field("name").strip(), "")
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await key_pairs(context, error.message)
+        return await key_pairs(context, page_message(error))
     return await key_pairs(context, new_key_pair=key_pair)
 
 
@@ -81,9 +79,7 @@ async def import_key(context: PageRequest) -> Response:
             raise Refused("OneKey", "Either paste a public key or select a file.")
         await create(context, context.field("import_name").strip(), pasted or uploaded)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await key_pairs(context, error.message)
+        return await key_pairs(context, page_message(error))
     return login.redirect(f"{PREFIX}/key-pairs")
 
 

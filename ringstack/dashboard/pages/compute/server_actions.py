@@ -10,7 +10,7 @@ from ringstack.dashboard import login
 from ringstack.dashboard.pages.compute import server_detail, servers
 from ringstack.dashboard.pages.compute.server_request import EVACUATION_KEY
 from ringstack.dashboard.render import confirm
-from ringstack.dashboard.request_context import PREFIX, PageRequest
+from ringstack.dashboard.request_context import PREFIX, PageRequest, page_message
 
 
 class Action(NamedTuple):
@@ -56,9 +56,7 @@ async def act(context: PageRequest) -> Response:
     try:
         return await _perform_action(context)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await server_detail.server(context, error.message)
+        return await server_detail.server(context, page_message(error))
 
 
 async def _perform_action(context: PageRequest) -> Response:

@@ -11,7 +11,7 @@ from core.http.message import Response
 from ringstack.dashboard import login
 from ringstack.dashboard.pages.compute import servers
 from ringstack.dashboard.pages.compute.server_detail import show_tab
-from ringstack.dashboard.request_context import PageRequest
+from ringstack.dashboard.request_context import PageRequest, page_message
 
 HISTORY_MAX = 10
 
@@ -57,7 +57,7 @@ async def migrate(context: PageRequest) -> Response:
     try:
         await servers.run_action(context, {"os-migrateLive": action})
     except Refused as error:
-        return await _show_rejection(context, error)
+        return await migration_form(context, page_message(error))
     return _redirect(context)
 
 
@@ -70,14 +70,8 @@ async def abort(context: PageRequest) -> Response:
     except NotFound:
         return await migration_form(context, "The migration has already ended.")
     except Refused as error:
-        return await _show_rejection(context, error)
+        return await migration_form(context, page_message(error))
     return _redirect(context)
-
-
-async def _show_rejection(context: PageRequest, error: Refused) -> Response:
-    if error.code == "LogIn":
-        raise error
-    return await migration_form(context, error.message)
 
 
 def _redirect(context: PageRequest) -> Response:

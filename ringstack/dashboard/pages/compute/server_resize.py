@@ -13,7 +13,7 @@ from ringstack.dashboard.pages.compute import servers
 from ringstack.dashboard.pages.compute.server_choices import list_flavors, list_images
 from ringstack.dashboard.pages.compute.server_detail import show_tab
 from ringstack.dashboard.render import confirm
-from ringstack.dashboard.request_context import PageRequest, raise_for_status
+from ringstack.dashboard.request_context import PageRequest, page_message, raise_for_status
 
 REIMAGE_VERSION = "2.93"  # With earlier microversions, a rebuild leaves a boot volume unchanged.
 
@@ -55,9 +55,7 @@ async def resize(context: PageRequest) -> Response:
             return await confirm(context, title, warning, "Resize", f"{url}/resize")
         await servers.run_action(context, {"resize": {"flavorRef": flavor_id}})
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await resize_form(context, error.message)
+        return await resize_form(context, page_message(error))
     return login.redirect(url)
 
 
@@ -85,7 +83,5 @@ async def rebuild(context: PageRequest) -> Response:
         action = {"rebuild": {"imageRef": image_id}}
         await servers.run_action(context, action, version=REIMAGE_VERSION)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await rebuild_form(context, error.message)
+        return await rebuild_form(context, page_message(error))
     return login.redirect(url)

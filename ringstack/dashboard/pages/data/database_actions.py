@@ -13,7 +13,7 @@ from ringstack.dashboard.pages.balancer.client import path_id, submit, unknown_a
 from ringstack.dashboard.pages.data import databases
 from ringstack.dashboard.pages.data.databases import Resource, call_api, instance_path
 from ringstack.dashboard.render import confirm
-from ringstack.dashboard.request_context import PREFIX, PageRequest
+from ringstack.dashboard.request_context import PREFIX, PageRequest, page_message
 
 # The path suffix and the handler of each tab, with the actions of its forms.
 TABS = (
@@ -140,9 +140,7 @@ async def act(context: PageRequest) -> Response:
     try:
         result = await call_api(context, *_request_for(context, action, item))
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await tab[1](context, error.message)
+        return await tab[1](context, page_message(error))
     if action == "root":
         return await databases.users(context, root=result["user"])
     if result and "instance" in result:

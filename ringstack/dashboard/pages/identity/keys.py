@@ -17,7 +17,13 @@ from ringstack.dashboard.pages.identity.key_client import (
     list_own_keys,
 )
 from ringstack.dashboard.render import confirm, show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
+from ringstack.dashboard.request_context import (
+    PREFIX,
+    PageRequest,
+    delete_each,
+    page_message,
+    raise_for_status,
+)
 
 LIFETIMES_DAYS = {"a week": 7, "a month": 30, "a year": 365, "unlimited": 0}
 
@@ -123,9 +129,7 @@ async def create_credential(context: PageRequest) -> Response:
         )
         created = raise_for_status(SERVICE, reply).body["application_credential"]
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await keys(context, message=error.message)
+        return await keys(context, message=page_message(error))
     return await keys(context, credential=created)
 
 

@@ -13,7 +13,7 @@ from core.timestamps import format_seconds
 from ringstack.dashboard.pages.identity import key_client
 from ringstack.dashboard.pages.identity.keys import keys
 from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import PageRequest, raise_for_status
+from ringstack.dashboard.request_context import PageRequest, page_message, raise_for_status
 
 BUCKETS_SHOWN_MAX = 100  # The user types the names of further buckets.
 
@@ -107,7 +107,5 @@ async def create_key(context: PageRequest) -> Response:
     try:
         key = await key_client.create_key(context, owner["id"], _attributes(context))
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await new_key(context, error.message)
+        return await new_key(context, page_message(error))
     return await keys(context, key | {"user_name": owner["name"]})

@@ -11,7 +11,7 @@ from core.http.message import Response
 from ringstack.dashboard import login
 from ringstack.dashboard.pages.identity import client
 from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each
+from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, page_message
 
 ROWS_MAX = 100
 GRANT_PATH = re.compile(r"(projects|domains)/\w+/(users|groups)/\w+/roles/\w+")
@@ -131,9 +131,7 @@ async def add(context: PageRequest) -> Response:
         else:
             new_login = await _add_user(identity, project, role)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await project_members(context, error.message)
+        return await project_members(context, page_message(error))
     if new_login is None:
         return login.redirect(members_url(context, project_id))
     new_login["role"] = context.field("role")

@@ -13,6 +13,7 @@ from ringstack.dashboard import login, request_context
 from ringstack.dashboard.pages.identity.client import SERVICE, identity_client, is_forbidden
 from ringstack.dashboard.pages.identity.project_members import ROWS_MAX, members_url
 from ringstack.dashboard.render import show
+from ringstack.dashboard.request_context import page_message
 
 NEARLY_FULL = 0.8
 GB = 1_000_000_000
@@ -175,9 +176,7 @@ async def _limits(
                 usage = body["usage"]
                 quotas = {key: {"limit": quotas[key], "used": usage.get(key, 0)} for key in quotas}
     except RingstackError as error:
-        if error.code == "LogIn":
-            raise
-        return error.message
+        return page_message(error)
     return [
         Limit(
             resource,
@@ -271,9 +270,7 @@ async def change_limits(context: request_context.PageRequest) -> Response:
             if new_limits:
                 await _set_limits(context, project_id, service, new_limits)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await limits(context, error.message)
+        return await limits(context, page_message(error))
     return login.redirect(f"{request_context.PREFIX}/project/{quote(project_id, safe='')}/limits")
 
 
@@ -321,7 +318,5 @@ async def create_project(context: request_context.PageRequest) -> Response:
             "POST", "/projects", {"project": project_spec}
         )
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await projects(context, error.message)
+        return await projects(context, page_message(error))
     return login.redirect(members_url(context, created["project"]["id"]))

@@ -14,7 +14,7 @@ from core.http.message import Response
 from ringstack.dashboard import login
 from ringstack.dashboard.pages.identity.client import IdentityClient, identity_client, is_forbidden
 from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each
+from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, page_message
 
 API_PATH = "/OS-FEDERATION"
 PLURAL = {"provider": "identity_providers", "mapping": "mappings"}
@@ -96,9 +96,7 @@ async def create_provider(context: PageRequest) -> Response:
             created_paths.append(path)
     except Refused as error:
         await delete_each(created_paths[::-1], lambda path: identity.request("DELETE", path))
-        if error.code == "LogIn":
-            raise
-        return await providers(context, error.message)
+        return await providers(context, page_message(error))
     return login.redirect(page_url("provider", name))
 
 
@@ -183,9 +181,7 @@ async def create_mapping(context: PageRequest) -> Response:
     try:
         await (await identity_client(context)).request("PUT", path_of("mapping", name), body)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await providers(context, error.message)
+        return await providers(context, page_message(error))
     return login.redirect(page_url("mapping", name))
 
 
@@ -199,9 +195,7 @@ async def _call_or_show_error(
     try:
         await identity.request(method, path, body)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await (provider if kind == "provider" else mapping)(context, error.message)
+        return await (provider if kind == "provider" else mapping)(context, page_message(error))
     return login.redirect(page_url(kind, context.path_params[kind]))
 
 

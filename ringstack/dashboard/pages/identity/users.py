@@ -14,7 +14,7 @@ from ringstack.dashboard.pages.identity import client
 from ringstack.dashboard.pages.identity.key_client import list_keys
 from ringstack.dashboard.pages.identity.project_members import grants_of
 from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each
+from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, page_message
 
 ROWS_MAX = 100
 IAM_USER = "ringstack:iam_user"  # The attribute with an IAM user's name and project.
@@ -70,9 +70,7 @@ async def _create_group_or_show_error(
     try:
         created = await (await client.identity_client(context)).request(method, path, body)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await users(context, error.message)
+        return await users(context, page_message(error))
     return login.redirect(f"{PREFIX}/group/{created['group']['id']}")
 
 

@@ -19,7 +19,7 @@ from ringstack.dashboard.pages.messaging.client import Queue, call_sqs
 from ringstack.dashboard.pages.telemetry import range_queries
 from ringstack.dashboard.pages.telemetry.measurements import chart_context, gauge_expression
 from ringstack.dashboard.render import confirm, show
-from ringstack.dashboard.request_context import PageRequest
+from ringstack.dashboard.request_context import PageRequest, page_message
 
 ROWS_MAX = 10  # A message can have 1 MiB.
 BODY_CHARS_MAX = 1500
@@ -96,9 +96,7 @@ async def act(context: PageRequest) -> Response:
     try:
         return await action(context, queue)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await messages(context, error.message)
+        return await messages(context, page_message(error))
 
 
 async def _send(context: PageRequest, queue: Queue) -> Response:

@@ -12,7 +12,7 @@ from ringstack.dashboard.form_values import is_number
 from ringstack.dashboard.pages.messaging import client
 from ringstack.dashboard.pages.messaging.client import FIFO_SUFFIX, Queue, call_sqs
 from ringstack.dashboard.render import confirm, show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each
+from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, page_message
 
 ROWS_MAX = 50  # Each row costs one API call.
 NEW_QUEUE = "/new"  # The choice of a new dead-letter queue. No queue can have this name.
@@ -61,9 +61,7 @@ async def create_queue(context: PageRequest) -> Response:
     try:
         await _create(context, name)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await queues(context, error.message)
+        return await queues(context, page_message(error))
     return login.redirect(f"{PREFIX}/queue/{name}")
 
 
@@ -129,9 +127,7 @@ async def change_settings(context: PageRequest) -> Response:
         if changes:
             await call_sqs(context, "SetQueueAttributes", QueueUrl=queue.url, Attributes=changes)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await settings(context, error.message)
+        return await settings(context, page_message(error))
     return login.redirect(f"{queue.page}/settings?saved=yes")
 
 

@@ -12,7 +12,7 @@ from ringstack.dashboard import login
 from ringstack.dashboard.pages.compute.servers import first_port, server_names
 from ringstack.dashboard.pages.network.networks import call_api
 from ringstack.dashboard.render import confirm, show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each
+from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, page_message
 
 
 async def addresses(context: PageRequest, message: str = "") -> Response:
@@ -67,9 +67,7 @@ async def _call_or_show_error(
             floating_ip["port_id"] = await first_port(context, context.field("server"))
         await call_api(context, method, path, {"floatingip": floating_ip})
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await addresses(context, error.message)
+        return await addresses(context, page_message(error))
     return login.redirect(f"{PREFIX}/addresses")
 
 

@@ -13,7 +13,13 @@ from ringstack.dashboard import login
 from ringstack.dashboard.charts import network_topology
 from ringstack.dashboard.pages.compute.servers import list_usable_networks, server_names
 from ringstack.dashboard.render import shell, show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
+from ringstack.dashboard.request_context import (
+    PREFIX,
+    PageRequest,
+    delete_each,
+    page_message,
+    raise_for_status,
+)
 
 SERVICE = "The network service"
 API_PATH = "/network/v2.0"
@@ -131,9 +137,7 @@ async def create_network(context: PageRequest) -> Response:
         if context.field("way"):
             await _attach_to_router(context, name, subnet, context.field("way"))
     except RingstackError as error:
-        if error.code == "LogIn":
-            raise
-        message = error.message
+        message = page_message(error)
         if (
             network_id
             and (await context.call_api("DELETE", f"{API_PATH}/networks/{network_id}")).status

@@ -12,7 +12,7 @@ from ringstack.dashboard import login
 from ringstack.dashboard.pages.compute.servers import server_names
 from ringstack.dashboard.pages.network.networks import call_api
 from ringstack.dashboard.render import confirm, show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each
+from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, page_message
 
 DEVICE_OWNER_LABELS = {
     "network:router_interface": "router",
@@ -69,9 +69,7 @@ async def change_network(context: PageRequest) -> Response:
         else:
             raise Refused("BadAction", "Unknown action.")
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await network(context, error.message)
+        return await network(context, page_message(error))
     return login.redirect(f"{PREFIX}/network/{quote(network_id, safe='')}")
 
 
@@ -139,7 +137,5 @@ async def act(context: PageRequest) -> Response:
     except NotFound:
         raise
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await router(context, error.message)
+        return await router(context, page_message(error))
     return login.redirect(f"{PREFIX}/router/{router_id}")

@@ -14,7 +14,13 @@ from ringstack.dashboard.form_values import is_number
 from ringstack.dashboard.pages.compute.servers import API_PATH, SERVICE, VERSION, server_names
 from ringstack.dashboard.pages.network.networks import call_api, list_page
 from ringstack.dashboard.render import confirm, show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
+from ringstack.dashboard.request_context import (
+    PREFIX,
+    PageRequest,
+    delete_each,
+    page_message,
+    raise_for_status,
+)
 
 
 class RulePreset(NamedTuple):
@@ -144,9 +150,7 @@ async def create_group(context: PageRequest) -> Response:
             context, "POST", "/security-groups", {"security_group": group_spec}
         )
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await groups(context, error.message)
+        return await groups(context, page_message(error))
     return login.redirect(f"{PREFIX}/security-group/{created['security_group']['id']}")
 
 
@@ -224,9 +228,7 @@ async def act(context: PageRequest) -> Response:
     except NotFound:
         raise
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await group(context, error.message)
+        return await group(context, page_message(error))
     return login.redirect(f"{PREFIX}/security-group/{name}")
 
 

@@ -13,7 +13,7 @@ from ringstack.dashboard.pages.compute.server_detail import list_security_groups
 from ringstack.dashboard.pages.network.networks import call_api
 from ringstack.dashboard.pages.network.security_groups import REMOVAL_WARNING, describe_ingress
 from ringstack.dashboard.render import confirm
-from ringstack.dashboard.request_context import PageRequest
+from ringstack.dashboard.request_context import PageRequest, page_message
 
 
 async def security_groups(context: PageRequest, message: str = "") -> Response:
@@ -57,9 +57,7 @@ async def change_security_groups(context: PageRequest) -> Response:
             return await confirm(context, title, REMOVAL_WARNING, "Remove", url)
         await servers.run_action(context, {f"{action}SecurityGroup": {"name": group_id}})
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await security_groups(context, error.message)
+        return await security_groups(context, page_message(error))
     return login.redirect(url)
 
 
@@ -99,7 +97,5 @@ async def associate_floating_ip(context: PageRequest) -> Response:
             change = {"port_id": await servers.first_port(context, server_id)}
             await call_api(context, "PUT", path, {"floatingip": change})
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await floating_ip_form(context, error.message)
+        return await floating_ip_form(context, page_message(error))
     return login.redirect(servers.server_url(server_id))

@@ -10,7 +10,7 @@ from core.http.message import Response
 from ringstack.dashboard import login
 from ringstack.dashboard.pages.storage.volumes import ROWS_MAX, call_api
 from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each
+from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, page_message
 
 TRANSIENT_STATES = {"creating", "restoring", "deleting"}
 
@@ -61,9 +61,7 @@ async def _call_or_show_error(
     try:
         await call_api(context, "POST", path, body)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await backups(context, error.message)
+        return await backups(context, page_message(error))
     return login.redirect(f"{PREFIX}/backups")
 
 

@@ -17,7 +17,7 @@ from ringstack.dashboard.form_values import is_number
 from ringstack.dashboard.pages.storage import bucket_paths
 from ringstack.dashboard.pages.storage.storage_policies import list_storage_policies
 from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import PageRequest
+from ringstack.dashboard.request_context import PageRequest, page_message
 
 ROWS_MAX = 100
 COUNTED_MAX = 1000
@@ -107,9 +107,7 @@ async def create_folder(context: PageRequest) -> Response:
         headers = {"Content-Type": MARKER_TYPE, "If-None-Match": "*"}
         await context.objects("PUT", bucket, folder, headers=headers)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await new_folder(context, error.message)
+        return await new_folder(context, page_message(error))
     return login.redirect(bucket_paths.bucket_url(bucket, folder))
 
 

@@ -18,7 +18,7 @@ from ringstack.dashboard.pages.storage.bucket_paths import bucket_url
 from ringstack.dashboard.pages.storage.folders import describe_count
 from ringstack.dashboard.pages.storage.s3_client import Element, bucket_of, element
 from ringstack.dashboard.render import confirm, show
-from ringstack.dashboard.request_context import PageRequest
+from ringstack.dashboard.request_context import PageRequest, page_message
 
 FIELDS = ("below", "days", "old_days", "newest", "uploads")
 NUMBER_LABELS = {
@@ -76,9 +76,7 @@ async def change(context: PageRequest) -> Response:
                 return await _confirm_expiration(context, bucket.name, form)
             await bucket.configure("lifecycle", element("LifecycleConfiguration", *rules))
         except Refused as error:
-            if error.code == "LogIn":
-                raise
-            return await lifecycle(context, error.message)
+            return await lifecycle(context, page_message(error))
     elif action == "remove":
         removed_ids = set(context.names("rule"))
         remaining = [rule for rule in rules if rule.text_at("ID") not in removed_ids]

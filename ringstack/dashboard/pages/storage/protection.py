@@ -10,7 +10,7 @@ from ringstack.dashboard import login
 from ringstack.dashboard.pages.storage.bucket_paths import bucket_url
 from ringstack.dashboard.pages.storage.s3_client import Bucket, Element, bucket_of, element
 from ringstack.dashboard.render import confirm, show
-from ringstack.dashboard.request_context import PageRequest
+from ringstack.dashboard.request_context import PageRequest, page_message
 
 METHODS = {
     "": "Not encrypted",
@@ -56,9 +56,7 @@ async def change(context: PageRequest) -> Response:
     try:
         confirmation = await (_lock if action == "lock" else _encrypt)(context, bucket)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await protection(context, error.message)
+        return await protection(context, page_message(error))
     return confirmation or login.redirect(f"{bucket_url(bucket.name)}/protection")
 
 

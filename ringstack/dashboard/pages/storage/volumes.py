@@ -19,7 +19,13 @@ from ringstack.dashboard.pages.compute.servers import (
     server_names,
 )
 from ringstack.dashboard.render import confirm, show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
+from ringstack.dashboard.request_context import (
+    PREFIX,
+    PageRequest,
+    delete_each,
+    page_message,
+    raise_for_status,
+)
 
 SERVICE = "The block storage service"
 VERSION = {"OpenStack-API-Version": "volume 3.60"}
@@ -96,9 +102,7 @@ async def create_volume(context: PageRequest) -> Response:
     try:
         await call_api(context, "POST", "/volumes", {"volume": volume_spec})
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await volumes(context, error.message)
+        return await volumes(context, page_message(error))
     return login.redirect(f"{PREFIX}/volumes")
 
 
@@ -189,9 +193,7 @@ async def act(context: PageRequest) -> Response:
             return await _confirm_detach(context)
         return login.redirect(await _perform_action(context))
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await volume(context, error.message)
+        return await volume(context, page_message(error))
 
 
 async def _confirm_detach(context: PageRequest) -> Response:

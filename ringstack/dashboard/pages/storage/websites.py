@@ -11,7 +11,7 @@ from ringstack.dashboard import login
 from ringstack.dashboard.pages.storage.bucket_paths import bucket_url
 from ringstack.dashboard.pages.storage.s3_client import Bucket, Element, bucket_of, element, parse
 from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import PageRequest
+from ringstack.dashboard.request_context import PageRequest, page_message
 
 WRITE_METHODS = ("PUT", "POST", "DELETE")
 
@@ -105,9 +105,7 @@ async def change(context: PageRequest) -> Response:
     try:
         await actions[name](context)
     except Refused as error:
-        if error.code == "LogIn":
-            raise
-        return await website(context, error.message, name)
+        return await website(context, page_message(error), name)
     return login.redirect(f"{bucket_url(context.path_params['bucket'])}/website")
 
 

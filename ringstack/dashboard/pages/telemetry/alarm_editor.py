@@ -15,7 +15,7 @@ from ringstack.dashboard.pages.telemetry.alarm_metrics import METRICS, Target, c
 from ringstack.dashboard.pages.telemetry.alarm_resources import list_targets, resource_names
 from ringstack.dashboard.pages.telemetry.alarms import SERVICE, api_path, call_api, page_url
 from ringstack.dashboard.render import shell, show
-from ringstack.dashboard.request_context import PageRequest
+from ringstack.dashboard.request_context import PageRequest, page_message
 
 DEFAULT_MINUTES, DEFAULT_THRESHOLD = 5, 80
 CHANGED_MEANWHILE = (
@@ -40,10 +40,10 @@ def _submitted(context: PageRequest) -> AlarmForm:
 
 def _reason(error: Refused) -> str:
     """Return the message for a rejected form, or raise the error if the session has ended."""
-    if error.code == "LogIn":
-        raise error
-    return error.message.removeprefix(f"{SERVICE} returned 400: ").replace(
-        "Unsupported action ", "Cannot notify ", 1
+    return (
+        page_message(error)
+        .removeprefix(f"{SERVICE} returned 400: ")
+        .replace("Unsupported action ", "Cannot notify ", 1)
     )
 
 

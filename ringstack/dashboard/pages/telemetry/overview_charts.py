@@ -25,7 +25,7 @@ from ringstack.dashboard.pages.telemetry.range_queries import (
     selected_range,
 )
 from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import PageRequest
+from ringstack.dashboard.request_context import PageRequest, page_message
 
 # A week of the latency histogram is millions of samples, which is too slow for a page.
 CLOUD_SPANS = {name: SPANS[name] for name in ("hour", "day")}
@@ -165,9 +165,7 @@ async def overview_charts(context: PageRequest) -> Response:
         try:
             lines.update(await source(context, time_range))
         except RingstackError as error:
-            if error.code == "LogIn":
-                raise
-            errors[source] = error.message
+            errors[source] = page_message(error)
 
     await asyncio.gather(*map(load, dict.fromkeys(panel.source for panel in panels)))
     charts = charts_of([panel.spec for panel in panels], lines, time_range)
