@@ -6,7 +6,6 @@ clients' writes are intact and they reconnect to the same sockets.
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import functools
 from pathlib import Path
@@ -97,10 +96,8 @@ async def listen(server: NbdServer, address: str, path: Path, tls: Tls) -> int:
 
 def main() -> None:
     """Parse arguments and serve."""
-    parser = argparse.ArgumentParser(prog="blockd")
-    parser.add_argument("--data", type=Path, required=True)
-    arguments = parser.parse_args()
-    daemon.run(lambda: serve(arguments.data))
+    data = daemon.parse_data_directory("blockd")
+    daemon.run(lambda: serve(data))
 
 
 if __name__ == "__main__":

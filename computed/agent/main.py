@@ -7,7 +7,6 @@ The agent may die at any time. The guests keep running, and the next agent proce
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import logging
 import os
@@ -162,10 +161,8 @@ async def serve(data: Path) -> None:
 
 def main() -> None:
     """Parse the arguments and run the agent."""
-    parser = argparse.ArgumentParser(prog="computed.agent")
-    parser.add_argument("--data", type=Path, required=True)
-    arguments = parser.parse_args()
-    daemon.run(lambda: serve(arguments.data))
+    data = daemon.parse_data_directory("computed.agent")
+    daemon.run(lambda: serve(data))
 
 
 if __name__ == "__main__":

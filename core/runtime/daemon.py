@@ -6,6 +6,7 @@ loopback port. It stops cleanly on SIGTERM or SIGINT, and exits when its supervi
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import contextlib
 import gc
@@ -15,6 +16,7 @@ import signal
 import socket
 import sys
 from collections.abc import Awaitable, Callable, Iterable
+from pathlib import Path
 
 import msgspec
 import uvloop
@@ -151,3 +153,11 @@ def run(main: Callable[[], Awaitable[None]]) -> None:
             task.cancel()
 
     uvloop.run(body())
+
+
+def parse_data_directory(program: str) -> Path:
+    """Parse a command line whose only option is `--data`, and return that directory."""
+    parser = argparse.ArgumentParser(prog=program)
+    parser.add_argument("--data", type=Path, required=True)
+    data: Path = parser.parse_args().data
+    return data

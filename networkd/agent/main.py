@@ -7,7 +7,6 @@ working, and the next agent adopts it.
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import logging
 import resource
@@ -105,10 +104,8 @@ async def serve(data: Path, *extensions: Extension) -> None:
 
 def main(*extensions: Extension) -> None:
     """Parse arguments and serve."""
-    parser = argparse.ArgumentParser(prog="networkd.agent")
-    parser.add_argument("--data", type=Path, required=True)
-    arguments = parser.parse_args()
-    daemon.run(lambda: serve(arguments.data, *extensions))
+    data = daemon.parse_data_directory("networkd.agent")
+    daemon.run(lambda: serve(data, *extensions))
 
 
 if __name__ == "__main__":

@@ -6,7 +6,6 @@ acknowledged changes are in the database, and other processes verify tokens with
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import socket
 from collections import Counter
@@ -286,14 +285,12 @@ async def serve(data: Path) -> None:
 
 def main() -> None:
     """Parse arguments and serve."""
-    parser = argparse.ArgumentParser(prog="apid")
-    parser.add_argument("--data", type=Path, required=True)
-    arguments = parser.parse_args()
+    data = daemon.parse_data_directory("apid")
     try:
-        daemon.run(lambda: serve(arguments.data))
+        daemon.run(lambda: serve(data))
     except Unavailable as error:
         # An external database that fails during start-up must not stop the storage daemons.
-        if Installation(arguments.data).config().database:
+        if Installation(data).config().database:
             daemon.report_waiting(f"the database ({error.message})")
         raise
 

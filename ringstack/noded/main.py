@@ -7,7 +7,6 @@ cluster. No client response depends on it: it may be down at any time, and its w
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import os
 from functools import partial
@@ -184,11 +183,9 @@ def release_removed_devices(installation: Installation, epoch: Epoch) -> None:
 
 def main() -> None:
     """Parse arguments and serve."""
-    parser = argparse.ArgumentParser(prog="noded")
-    parser.add_argument("--data", type=Path, required=True)
-    arguments = parser.parse_args()
+    data = daemon.parse_data_directory("noded")
     os.nice(NICE)
-    daemon.run(lambda: serve(arguments.data))
+    daemon.run(lambda: serve(data))
 
 
 if __name__ == "__main__":

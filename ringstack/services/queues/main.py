@@ -6,7 +6,6 @@ DIR` at the first connection. All state is in the ring, so the daemon may crash 
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 from pathlib import Path
 
@@ -124,10 +123,8 @@ async def serve(data: Path) -> None:
 
 def main() -> None:
     """Parse arguments and serve."""
-    parser = argparse.ArgumentParser(prog="queued")
-    parser.add_argument("--data", type=Path, required=True)
-    arguments = parser.parse_args()
-    daemon.run(lambda: serve(arguments.data))
+    data = daemon.parse_data_directory("queued")
+    daemon.run(lambda: serve(data))
 
 
 if __name__ == "__main__":

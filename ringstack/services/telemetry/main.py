@@ -7,7 +7,6 @@ points.
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -103,10 +102,8 @@ async def serve(data: Path) -> None:
 
 def main() -> None:
     """Parse arguments and serve."""
-    parser = argparse.ArgumentParser(prog="meterd")
-    parser.add_argument("--data", type=Path, required=True)
-    arguments = parser.parse_args()
-    daemon.run(lambda: serve(arguments.data))
+    data = daemon.parse_data_directory("meterd")
+    daemon.run(lambda: serve(data))
 
 
 if __name__ == "__main__":
