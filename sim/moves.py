@@ -27,7 +27,6 @@ class Mover:
         self._cluster = cluster
         self._keys = [*keys, *(versioning_clients.KEYS * 2 if kept else ())]
         self._rng = cluster.fork_rng()
-        self.moved_count = 0
 
     async def run(self) -> None:
         """Perform moves sequentially. The proxy may crash during any of them."""
@@ -50,7 +49,6 @@ class Mover:
             return
         with contextlib.suppress(RingstackError, TimeoutError):
             task.result()
-            self.moved_count += 1
 
     async def _move(self, store: ClusterStore, key: ObjectName) -> None:
         policy = self._rng.choice(self._cluster.epoch.policies).name

@@ -137,7 +137,6 @@ class SimTransport(asyncio.Transport):
         self.protocol: Any = None
         self._queue: deque[bytes] = deque()
         self._queued = 0
-        self._free_at = 0.0
         self._scheduled = False
         self._closed = False
         self._high_water = 64 * 1024

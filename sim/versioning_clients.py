@@ -154,7 +154,6 @@ class LifecycleRunner:
     def __init__(self, cluster: SimCluster) -> None:
         self._cluster = cluster
         self._rng = cluster.fork_rng()
-        self.removed_count = 0
 
     async def run(self, passes: int) -> None:
         """Run `passes` lifecycle passes sequentially."""
@@ -181,7 +180,7 @@ class LifecycleRunner:
         """Run one lifecycle pass as the node daemon does."""
         await expiration.register_bucket(env, store, ACCOUNT, CONTAINER)
         worker = expiration.LifecycleWorker(env, store, day_us=RULE_DAY_US)
-        self.removed_count += (await worker.run_pass(await store.time.now_us())).versions
+        await worker.run_pass(await store.time.now_us())
 
 
 async def read_version(store: ClusterStore, key: ObjectName, version_id: bytes | None) -> str:

@@ -33,7 +33,6 @@ CHANGE_DEADLINE_S = 600
 ENGINE_COLUMNS = ("engine_id", "engine_snapshot_id")
 # Job kinds that neither read nor change volume contents.
 HOUSEKEEPING_JOBS = ("volume.tidy", "volume.unpin", "volume.unstick", job_queue.DEFERRED_DELETE)
-TABLES = (volumes.TABLE, unmanaged.unmanaged)
 
 
 def engine_attributes(context: RequestContext, row: VolumeRow | SnapshotRow) -> JsonObject:

@@ -72,12 +72,11 @@ class Negotiation:
         list_exports: Callable[[], Sequence[ExportOffer]],
         *,
         tls: bool,
-        secured: bool = False,
     ) -> None:
         self._find = find
         self._list_exports = list_exports
         self._tls = tls
-        self._tls_satisfied = secured or not tls
+        self._tls_satisfied = not tls
         self._buffer = bytearray()
         self._flags: int | None = None
         self._option_count = 0

@@ -35,7 +35,6 @@ from core.sql.database import Connection
 
 log = logging.getLogger("ringstack.compute")
 
-SECOND_US = 1_000_000
 GIB = 1 << 30
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 
 import msgspec
 
@@ -27,8 +26,6 @@ from core.errors import Refused, Unavailable
 from core.installation import Installation
 from core.rpc.link import Link
 from core.rpc.mtls import Trust
-
-log = logging.getLogger("ringstack.identity")
 
 CALL_TIMEOUT_S = 10.0
 RETRY_S = 0.1

@@ -12,7 +12,6 @@ from pathlib import Path
 from core.runtime.command import PATH
 
 PROGRAMS = {"ip": "iproute2", "nft": "nftables", "dnsmasq": "dnsmasq-base", "nsenter": "util-linux"}
-PACKAGES = tuple(sorted(set(PROGRAMS.values())))
 TUN = Path("/dev/net/tun")
 # Parent of ipv4/neigh/default/gc_thresh3 and similar settings.
 NEIGHBOURS = Path("/proc/sys/net")

@@ -51,7 +51,6 @@ _NOT_PROMOTED = frozenset(
         b"x-amz-trailer",
     }
 )
-_HEX = frozenset("0123456789abcdef")
 _PREFIX = b"AWS4-HMAC-SHA256 "
 SECURITY_TOKEN = b"x-amz-security-token"
 _NO_SECRET = "unknown"  # noqa: S105 - dummy secret for unknown keys, which are always rejected

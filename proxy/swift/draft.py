@@ -14,7 +14,6 @@ from store.record import Draft
 
 DEFAULT_TYPE = "application/octet-stream"
 DLO = "swift:dlo"
-SLO = "swift:slo"
 EXPIRES_S_MAX = 9_999_999_999
 _types = mimetypes.MimeTypes()  # The built-in table, which is the same on every machine.
 

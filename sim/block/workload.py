@@ -74,7 +74,6 @@ class Workload:
         self._rng = random.Random(seed)
         self._models: dict[str, VolumeModel] = {}
         self._disks: dict[str, LogDisk] = {}
-        self._stale: list[tuple[str, LogDisk]] = []
         self._snapshots: dict[tuple[str, str], AllowedStates] = {}
         self._number = 0
         self.violations: list[str] = []

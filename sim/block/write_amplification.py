@@ -22,8 +22,6 @@ from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes
 from volume.tuning import DEFAULT_TUNING, Tuning
 
-TAIL_BYTES = 64 * 1024
-
 
 class Figures(NamedTuple):
     """Measurements of the overwrite phase.

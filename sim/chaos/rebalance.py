@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import random
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
@@ -79,7 +78,6 @@ class RebalanceCheck:
         self.options = options
         self.progress = progress
         self.results: list[RingChangeResult] = []
-        self._rng = random.Random(options.seed)
         # Bytes copied by noded processes that have exited.
         self._moved_before: dict[str, int] = {}
         self._load: Load | None = None

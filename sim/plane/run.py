@@ -17,7 +17,7 @@ import sys
 import time
 import traceback
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -37,8 +37,6 @@ TMPFS = Path("/dev/shm")  # noqa: S108 - a private subdirectory on tmpfs avoids 
 NAME = "ringstack-sim"
 PROJECTS = ("demo", "demo", "demo", "other")
 STEPS = 20
-
-Script = Callable[[Simulation], Awaitable[None]]
 
 
 class Outcome(msgspec.Struct):

@@ -14,8 +14,6 @@ from proxy.swift.protocol.timestamp import ceil_s, parse_http_date
 from store.contract import Check
 from store.record import ObjectRecord
 
-CONDITIONS = (b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since")
-
 
 def plain_etag(etag: str) -> str:
     """Return an entity tag without its weak prefix and quotes."""

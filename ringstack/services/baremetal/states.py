@@ -69,7 +69,6 @@ TRANSITIONS = {
     for source in sources
 }
 ALIASES = {"deploy": "active", "undeploy": "deleted"}
-VERBS = frozenset(verb for verb, _ in TRANSITIONS)
 
 PHASES = {
     VERIFYING: Phase("verify", ENROLL, 180),

@@ -94,10 +94,6 @@ async def _policy(bucket: Bucket) -> str:
         return ""
 
 
-def _policy_of(statement: dict[str, Any]) -> dict[str, Any]:
-    return {"Version": "2012-10-17", "Statement": [statement]}
-
-
 def _grants(acl: Element) -> list[tuple[str, str]]:
     """Return an ACL's (grantee, permission) pairs, excluding the owner."""
     owner = acl.text_at("Owner", "ID")

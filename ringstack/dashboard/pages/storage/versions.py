@@ -33,7 +33,6 @@ RESULTS = {  # Messages after the actions of the version list.
     "purge": "The objects and all their versions were permanently deleted.",
     "remove": "The selected versions were permanently deleted.",
 }
-MODES = ("GOVERNANCE", "COMPLIANCE")
 BYPASS = {"x-amz-bypass-governance-retention": "true"}
 
 

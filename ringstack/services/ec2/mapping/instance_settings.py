@@ -9,7 +9,7 @@ They are in the instance's record, which no OpenStack API can change, under thes
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from authd.accounts import members, numbers
@@ -45,12 +45,6 @@ def members_of(record: JsonObject) -> JsonObject:
     """Return the members of an `Instance` that this module manages."""
     profile = {"IamInstanceProfile": profile_of(record)} if "association" in record else {}
     return {"MetadataOptions": options_of(record), **profile}
-
-
-async def describe(cloud: Cloud, server_ids: Collection[str]) -> dict[str, JsonObject]:
-    """Return `members_of` for each of the project's servers."""
-    by_uuid = await records.by_uuid(cloud, INSTANCE)
-    return {server_id: members_of(by_uuid.get(server_id, {})) for server_id in server_ids}
 
 
 async def launch(

@@ -7,7 +7,6 @@ A pass writes only while the stack's revision, action and status are those that 
 from __future__ import annotations
 
 import contextlib
-import logging
 from collections.abc import AsyncIterator
 from typing import Final, Unpack
 
@@ -25,8 +24,6 @@ from ringstack.services.orchestration.service import Service
 from ringstack.services.orchestration.tables.resource import ResourceRow
 from ringstack.services.orchestration.tables.stack import StackRow
 from ringstack.services.orchestration.template.hidden_values import without_secrets
-
-log = logging.getLogger("ringstack.stacks")
 
 DEFAULT_TIMEOUT_MINUTES = 60
 # After this time, a pass starts no further batch, because its data is stale.

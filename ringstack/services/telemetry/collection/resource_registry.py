@@ -37,7 +37,6 @@ CREATOR = creator.creator_of(SERVICE)
 CREATED_BY_SERVICE = RESOURCES.c.creator_user_id == SERVICE.user_id
 CACHE_TTL_US = 600_000_000  # Cache lifetime of rows, which administrators may delete.
 BATCH_SIZE = 50  # Resources per transaction.
-CHARS_MAX = 255
 
 
 class MeteredResource(NamedTuple):

@@ -37,7 +37,6 @@ COLLECTION_PATH = "/v1/resource/{type}"
 ITEM_PATH = f"{COLLECTION_PATH}/{{id}}"
 BODY_BYTES_MAX = 1 << 20
 DELETE_BATCH_SIZE = 200
-FIELDS_MAX = 100
 
 
 def etag_of(row: ResourceRow) -> str:
