@@ -18,16 +18,13 @@ from core.api.listing import DIALECT
 from core.api.route import Route
 from core.api.validation import validate
 from core.json_types import JsonObject
+from core.service.base import Component
 from core.sql import rows
 from core.sql.database import Connection
 
 
-class Allocations:
+class Allocations(Component[Service]):
     """Handlers for allocations, allocation candidates and usage totals."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         item_path, rule = "/allocations/{consumer_id}", "placement:allocations"

@@ -16,6 +16,7 @@ from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
 from core.json_types import JsonObject
+from core.service.base import Component
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Table
@@ -23,12 +24,8 @@ from core.sql.table import Table
 NameTable = Table[TraitRow]  # `ResourceClassRow` has the same columns.
 
 
-class ClassesAndTraits:
+class ClassesAndTraits(Component[Service]):
     """Handlers for resource classes and traits."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, item_path, rule = (

@@ -37,6 +37,7 @@ from core.api.fault import Fault, bad_request
 from core.api.route import Route
 from core.api.validation import validate
 from core.json_types import JsonObject
+from core.service.base import Component
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
@@ -85,12 +86,8 @@ def check_generation(row: ProviderRow, expected: int | None) -> None:
         raise concurrent_update(f"Resource provider {row['id']}")
 
 
-class Providers:
+class Providers(Component[Service]):
     """Handlers for resource providers."""
-
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._database = service.database
 
     def routes(self) -> list[Route]:
         base_path, item_path = "/resource_providers", "/resource_providers/{provider_id}"
