@@ -43,14 +43,14 @@ class QuotaRoutes:
 
     async def show(self, call: ApiRequest) -> JsonObject:
         """Return `{"quota": {resource: limit}, "usage": {resource: amount}}`."""
-        project_id = _authorized_project_id(call)
+        project_id = authorized_project_id(call)
         async with self.database.read() as db:
             limits = await self.quota.get_limits(db, project_id)
             return {"quota": limits, "usage": await self.quota.get_usage(db, project_id)}
 
     async def update(self, call: ApiRequest) -> JsonObject:
         """Change the given limits, or raise Fault 400 for an unknown resource."""
-        project_id, limits = _authorized_project_id(call), call.body_as(QuotaBody)["quota"]
+        project_id, limits = authorized_project_id(call), call.body_as(QuotaBody)["quota"]
         async with self.database.write() as db:
             current = await self.quota.get_limits(db, project_id)
             if unknown := limits.keys() - current.keys():
@@ -61,12 +61,13 @@ class QuotaRoutes:
 
     async def reset(self, call: ApiRequest) -> None:
         """Reset a project's limits to the defaults."""
-        project_id = _authorized_project_id(call)
+        project_id = authorized_project_id(call)
         async with self.database.write() as db:
             await self.quota.reset(db, project_id)
 
 
-def _authorized_project_id(call: ApiRequest) -> str:
+def authorized_project_id(call: ApiRequest) -> str:
+    """Enforce the route's policy rule, and return the validated project ID of the path."""
     call.allow()
     project_id: str = validate(call.variables["project_id"], Identifier, "project_id")
     return project_id

@@ -87,13 +87,14 @@ def api_effects(nodes: Sequence[NodeView], *, has_sqlite: bool) -> Iterator[str]
         if has_sqlite and node.report and node.report.free_bytes < LOW_SPACE_BYTES:
             yield f"the APIs cannot store changes, because the disk of node {node.name} is full"
     if causes and all(causes.values()):
-        yield f"{APIS} are unavailable ({_by_cause(causes)})"
+        yield f"{APIS} are unavailable ({names_by_value(causes)})"
 
 
-def _by_cause(causes: Mapping[str, str | None]) -> str:
+def names_by_value(values: Mapping[str, str | None]) -> str:
+    """Group the names that have the same value, as in "a, b: on; c: off"."""
     return "; ".join(
-        f"{', '.join(name for name in causes if causes[name] == cause)}: {cause}"
-        for cause in dict.fromkeys(causes.values())
+        f"{', '.join(name for name in values if values[name] == value)}: {value}"
+        for value in dict.fromkeys(values.values())
     )
 
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from core.clock_skew import SKEW_MAX_S, SKEW_NOTICE_S, describe_skew
 from core.duration import duration
-from ringstack.apid.operate.effects import NodeView, node_effects
+from ringstack.apid.operate.effects import NodeView, names_by_value, node_effects
 from ringstack.apid.operate.health_checks import Finding
 from ringstack.noded.node_report import OFF, ON
 
@@ -15,13 +15,6 @@ OLDER_RELEASE = "an older release"
 # Nodes are not synchronized in these settings, and an operator may intend a difference.
 UNSHARED = ("without", "plain_links")
 SETTINGS_GUIDE = "docs/operations/settings.md"
-
-
-def _groups(values: Mapping[str, str]) -> str:
-    return "; ".join(
-        f"{', '.join(name for name in values if values[name] == value)}: {value}"
-        for value in dict.fromkeys(values.values())
-    )
 
 
 def _release(node: NodeView) -> str:
@@ -51,7 +44,7 @@ def compare_nodes(nodes: Sequence[NodeView]) -> Iterator[Finding]:
         return
     releases = {node.name: _release(node) for node in running}
     if len(set(releases.values())) > 1:
-        text = f"the nodes differ ({_groups(releases)}): see `ringstack upgrade status`"
+        text = f"the nodes differ ({names_by_value(releases)}): see `ringstack upgrade status`"
         yield Finding("releases", True, text, note=True)
     else:
         yield Finding("releases", True, f"{len(running)} nodes run {_release(running[0])}")
@@ -59,7 +52,7 @@ def compare_nodes(nodes: Sequence[NodeView]) -> Iterator[Finding]:
         return
     differences = setting_differences(reporting)
     for label, values in differences.items():
-        text = f"the nodes differ in {label} ({_groups(values)}): see {SETTINGS_GUIDE}"
+        text = f"the nodes differ in {label} ({names_by_value(values)}): see {SETTINGS_GUIDE}"
         if label == "tls":
             text = f"passwords and data reach some nodes over plain HTTP, because {text}"
         yield Finding("settings", label in UNSHARED, text, note=label in UNSHARED)

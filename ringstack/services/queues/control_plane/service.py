@@ -13,15 +13,16 @@ import sqlalchemy as sa
 
 from core.api.call import ApiRequest
 from core.api.fault import bad_request
-from core.api.fields import Identifier, QuotaLimit
+from core.api.fields import QuotaLimit
 from core.api.route import Route
-from core.api.validation import closed, validate
+from core.api.validation import closed
 from core.auth.policy import Policy, PolicyFile, Rule
 from core.env import Env
 from core.errors import NotFound, RingstackError, Unavailable
 from core.json_types import JsonObject
 from core.rpc import queue_wire
 from core.rpc.queue_client import NotSent, QueueClient
+from core.service.quota_routes import authorized_project_id
 from core.settings.queue import QueueSettings
 from core.sql import rows
 from core.sql.database import Connection, Database, after_commit
@@ -73,7 +74,7 @@ class Messaging:
 
     async def show_quotas(self, call: ApiRequest) -> JsonObject:
         """Return `{"quotas": {resource: {"limit": N, "in_use": N}}}`."""
-        project_id = _authorized_project_id(call)
+        project_id = authorized_project_id(call)
         if await self._has_log(project_id):
             return await self._call("GET", project_id)
         limits = {name: getattr(self.settings, name) for name in RESOURCES}
@@ -81,7 +82,7 @@ class Messaging:
 
     async def update_quotas(self, call: ApiRequest) -> JsonObject:
         """Change the given limits, or raise Fault 400 for an unknown resource."""
-        project_id, limits = _authorized_project_id(call), call.body_as(QuotaBody)["quotas"]
+        project_id, limits = authorized_project_id(call), call.body_as(QuotaBody)["quotas"]
         if unknown := limits.keys() - RESOURCES:
             names = ", ".join(RESOURCES)
             raise bad_request(f"Unknown quota '{min(unknown)[:80]}'. Use one of: {names}.")
@@ -89,7 +90,7 @@ class Messaging:
 
     async def reset_quotas(self, call: ApiRequest) -> None:
         """Reset a project's limits to the defaults."""
-        project_id = _authorized_project_id(call)
+        project_id = authorized_project_id(call)
         if await self._has_log(project_id):
             await self._call("PUT", project_id, dict.fromkeys(RESOURCES))
 
@@ -151,9 +152,3 @@ class Messaging:
         if reply.status != 200:
             raise Unavailable(document["code"], document["message"])
         return {"quotas": document["quotas"]}
-
-
-def _authorized_project_id(call: ApiRequest) -> str:
-    call.allow()
-    project_id: str = validate(call.variables["project_id"], Identifier, "project_id")
-    return project_id

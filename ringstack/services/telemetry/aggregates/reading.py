@@ -10,7 +10,7 @@ import numpy as np
 from core.errors import Refused
 from ringstack.services.telemetry.aggregates.buckets import RATE, aggregate_series, start
 from ringstack.services.telemetry.aggregates.offload import run_in_thread
-from ringstack.services.telemetry.points import EMPTY_SERIES, Points, Series, merged
+from ringstack.services.telemetry.points import EMPTY_SERIES, Points, Series, between, merged
 
 HOUR_NS = 3_600_000_000_000
 POINTS_PER_CHUNK = 200_000  # Target number of points per chunk, over all metrics.
@@ -103,7 +103,7 @@ async def _aggregate_batch(
                 steps = await _aggregate_chunk(
                     series[request.metric_id], before.get(request.metric_id), request, step
                 )
-                parts[number].append(_slice_range(steps, *ranges[number]))
+                parts[number].append(between(steps, *ranges[number]))
         _check_value_count(
             sum(len(part.timestamps) for metric_parts in parts for part in metric_parts)
         )
@@ -139,11 +139,6 @@ async def _aggregate_chunk(
     return await run_in_thread(
         len(series.timestamps), aggregate_series, series, step, request.method
     )
-
-
-def _slice_range(series: Series, low: int, high: int) -> Series:
-    first, end = np.searchsorted(series.timestamps, (low, high))
-    return Series(series.timestamps[first:end], series.values[first:end])
 
 
 def _concatenate(parts: Sequence[Series]) -> Series:
