@@ -12,7 +12,8 @@ import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -57,21 +58,14 @@ check.add_command(cloud)
 check.add_command(plane)
 
 
-def parse_nemesis(_context: object, _option: object, value: str) -> tuple[str, ...]:
+def parse_nemesis(
+    allowed: Collection[str], _context: object, _option: object, value: str
+) -> tuple[str, ...]:
     """Parse a nemesis list such as `kill,pause`. `none` gives an empty tuple."""
     kinds = tuple(kind for kind in value.split(",") if kind and kind != "none")
-    unknown = [kind for kind in kinds if kind not in KINDS]
+    unknown = [kind for kind in kinds if kind not in allowed]
     if unknown:
-        raise click.BadParameter(f"{unknown[0]!r} is not one of {', '.join(KINDS)}, none")
-    return kinds
-
-
-def parse_faults(_context: object, _option: object, value: str) -> tuple[str, ...]:
-    """Parse a fault list such as `kill,partition`. `none` gives an empty tuple."""
-    kinds = tuple(kind for kind in value.split(",") if kind and kind != "none")
-    unknown = [kind for kind in kinds if kind not in FAULT_KINDS]
-    if unknown:
-        raise click.BadParameter(f"{unknown[0]!r} is not one of {', '.join(FAULT_KINDS)}, none")
+        raise click.BadParameter(f"{unknown[0]!r} is not one of {', '.join(allowed)}, none")
     return kinds
 
 
@@ -79,7 +73,9 @@ def parse_faults(_context: object, _option: object, value: str) -> tuple[str, ..
 @click.option("--clients", type=click.IntRange(1, 256), default=16, show_default=True)
 @click.option("--seconds", type=click.IntRange(1, 3600), default=60, show_default=True)
 @click.option("--keys", type=click.IntRange(1, 10_000), default=60, show_default=True)
-@click.option("--nemesis", default="kill,pause", show_default=True, callback=parse_nemesis)
+@click.option(
+    "--nemesis", default="kill,pause", show_default=True, callback=partial(parse_nemesis, KINDS)
+)
 @click.option(
     "--nodes",
     type=click.IntRange(0, 64),
@@ -217,7 +213,7 @@ def run_upgrade(directory: Path, count: int, options: LinearizabilityOptions, ol
 @click.option(
     "--nemesis",
     default=",".join(FAULT_KINDS),
-    callback=parse_faults,
+    callback=partial(parse_nemesis, FAULT_KINDS),
     metavar="LIST",
     help=f"[default: all of {', '.join(FAULT_KINDS)}]",
 )
