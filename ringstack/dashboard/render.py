@@ -8,18 +8,21 @@ import hashlib
 import json
 import re
 import shlex
+from collections.abc import Awaitable, Callable
 from html import escape
+from operator import itemgetter
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import jinja2
 
 from core.duration import duration
 from core.http.message import Request, Response
 from ringstack.dashboard.guide_links import section_for
-from ringstack.dashboard.login import list_projects
+from ringstack.dashboard.login import list_projects, redirect
 from ringstack.dashboard.renewal import seconds_until_due
-from ringstack.dashboard.request_context import PREFIX, PageRequest, encode_form_name
+from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, encode_form_name
 
 HERE = Path(__file__).parent
 CONTENT_TYPES = {".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8"}
@@ -223,3 +226,32 @@ def asset(name: str, assets_hash: str) -> Response | None:
         [("Content-Type", CONTENT_TYPES[Path(name).suffix]), ("Cache-Control", cache_control)],
         ASSETS[name],
     )
+
+
+async def delete_selected(
+    context: PageRequest,
+    request: Callable[[str, str], Awaitable[Any]],
+    kind: str,
+    page: str,
+    label: Callable[[Any], str] = itemgetter("name"),
+    *,
+    resource: str = "",
+) -> Response:
+    """Delete the resources in the form field `kind` after a confirmation, and redirect to `page`.
+
+    Args:
+        context: The request with the submitted form.
+        request: Calls the service with a method and a path, and returns the response body.
+        kind: The console's name for the resource type.
+        page: The path of the list page, such as "volumes".
+        label: Returns a resource's name for the confirmation page.
+        resource: The API's name for the resource type, if it differs from `kind`.
+    """
+    selected, resource = context.form.get(kind, []), resource or kind
+    paths = [f"/{resource.replace('_', '-')}s/{quote(item_id, safe='')}" for item_id in selected]
+    if selected and context.field("sure") != "yes":
+        bodies = [(await request("GET", path))[resource] for path in paths]
+        items = [(body["id"], label(body)) for body in bodies]
+        return await show(context, "confirm-delete.html", kind=kind, items=items, plural=page)
+    await delete_each(paths, lambda path: request("DELETE", path))
+    return redirect(f"{PREFIX}/{page}")

@@ -13,7 +13,7 @@ from ringstack.dashboard import login
 from ringstack.dashboard.pages.identity import client
 from ringstack.dashboard.pages.identity.key_client import list_keys
 from ringstack.dashboard.pages.identity.project_members import grants_of
-from ringstack.dashboard.render import show
+from ringstack.dashboard.render import delete_selected, show
 from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, page_message
 
 ROWS_MAX = 100
@@ -190,16 +190,5 @@ async def delete(context: PageRequest) -> Response:
     kind = context.field("kind")
     if kind not in KINDS:
         raise Refused("BadKind", "Only users and groups can be deleted here.")
-    selected, identity = context.form.get(kind, []), await client.identity_client(context)
-    if selected and context.field("sure") != "yes":
-        bodies = [
-            await identity.request("GET", f"/{kind}s/{quote(selected_id, safe='')}")
-            for selected_id in selected
-        ]
-        items = [(body[kind]["id"], body[kind]["name"]) for body in bodies]
-        return await show(context, "confirm-delete.html", kind=kind, items=items, plural="users")
-    await delete_each(
-        selected,
-        lambda selected_id: identity.request("DELETE", f"/{kind}s/{quote(selected_id, safe='')}"),
-    )
-    return login.redirect(f"{PREFIX}/users")
+    identity = await client.identity_client(context)
+    return await delete_selected(context, identity.request, kind, "users")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Any
 from urllib.parse import quote
 
@@ -11,8 +12,8 @@ from core.http.message import Response
 from ringstack.dashboard import login
 from ringstack.dashboard.pages.compute.servers import first_port, server_names
 from ringstack.dashboard.pages.network.networks import call_api
-from ringstack.dashboard.render import confirm, show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, page_message
+from ringstack.dashboard.render import confirm, delete_selected, show
+from ringstack.dashboard.request_context import PREFIX, PageRequest, page_message
 
 
 async def addresses(context: PageRequest, message: str = "") -> Response:
@@ -73,22 +74,11 @@ async def _call_or_show_error(
 
 async def delete(context: PageRequest) -> Response:
     """Release floating IPs after a confirmation, as they cannot be recovered."""
-    selected = context.form.get("address", [])
-    if selected and context.field("sure") != "yes":
-        bodies = [
-            await call_api(context, "GET", f"/floatingips/{quote(address_id, safe='')}")
-            for address_id in selected
-        ]
-        items = [
-            (body["floatingip"]["id"], body["floatingip"]["floating_ip_address"]) for body in bodies
-        ]
-        return await show(
-            context, "confirm-delete.html", kind="address", items=items, plural="addresses"
-        )
-    await delete_each(
-        selected,
-        lambda address_id: call_api(
-            context, "DELETE", f"/floatingips/{quote(address_id, safe='')}"
-        ),
+    return await delete_selected(
+        context,
+        partial(call_api, context),
+        "address",
+        "addresses",
+        lambda item: item["floating_ip_address"],
+        resource="floatingip",
     )
-    return login.redirect(f"{PREFIX}/addresses")

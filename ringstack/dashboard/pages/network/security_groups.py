@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from functools import partial
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
@@ -13,7 +14,7 @@ from ringstack.dashboard import login
 from ringstack.dashboard.form_values import is_number
 from ringstack.dashboard.pages.compute.servers import API_PATH, SERVICE, VERSION, server_names
 from ringstack.dashboard.pages.network.networks import call_api, list_page
-from ringstack.dashboard.render import confirm, show
+from ringstack.dashboard.render import confirm, delete_selected, show
 from ringstack.dashboard.request_context import (
     PREFIX,
     PageRequest,
@@ -234,20 +235,6 @@ async def act(context: PageRequest) -> Response:
 
 async def delete(context: PageRequest) -> Response:
     """Delete the selected security groups after a confirmation."""
-    selected = context.form.get("group", [])
-    if selected and context.field("sure") != "yes":
-        bodies = [
-            await call_api(context, "GET", f"/security-groups/{quote(group_id, safe='')}")
-            for group_id in selected
-        ]
-        items = [(body["security_group"]["id"], body["security_group"]["name"]) for body in bodies]
-        return await show(
-            context, "confirm-delete.html", kind="group", items=items, plural="security-groups"
-        )
-    await delete_each(
-        selected,
-        lambda group_id: call_api(
-            context, "DELETE", f"/security-groups/{quote(group_id, safe='')}"
-        ),
+    return await delete_selected(
+        context, partial(call_api, context), "group", "security-groups", resource="security_group"
     )
-    return login.redirect(f"{PREFIX}/security-groups")

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from urllib.parse import quote, urlencode
 
 from core.errors import Refused
 from core.http.message import Response
 from ringstack.dashboard import login
 from ringstack.dashboard.pages.storage.volumes import ROWS_MAX, call_api
-from ringstack.dashboard.render import show
-from ringstack.dashboard.request_context import PREFIX, PageRequest, delete_each, page_message
+from ringstack.dashboard.render import delete_selected, show
+from ringstack.dashboard.request_context import PREFIX, PageRequest, page_message
 
 TRANSIENT_STATES = {"creating", "restoring", "deleting"}
 
@@ -67,21 +68,10 @@ async def _call_or_show_error(
 
 async def delete(context: PageRequest) -> Response:
     """Delete the selected backups after a confirmation."""
-    selected = context.form.get("backup", [])
-    if selected and context.field("sure") != "yes":
-        bodies = [
-            await call_api(context, "GET", f"/backups/{quote(backup_id, safe='')}")
-            for backup_id in selected
-        ]
-        items = [
-            (body["backup"]["id"], body["backup"]["name"] or body["backup"]["id"])
-            for body in bodies
-        ]
-        return await show(
-            context, "confirm-delete.html", kind="backup", items=items, plural="backups"
-        )
-    await delete_each(
-        selected,
-        lambda backup_id: call_api(context, "DELETE", f"/backups/{quote(backup_id, safe='')}"),
+    return await delete_selected(
+        context,
+        partial(call_api, context),
+        "backup",
+        "backups",
+        lambda item: item["name"] or item["id"],
     )
-    return login.redirect(f"{PREFIX}/backups")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import datetime as dt
+from functools import partial
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
@@ -18,14 +19,8 @@ from ringstack.dashboard.pages.compute.servers import (
     detaching_volume_id,
     server_names,
 )
-from ringstack.dashboard.render import confirm, show
-from ringstack.dashboard.request_context import (
-    PREFIX,
-    PageRequest,
-    delete_each,
-    page_message,
-    raise_for_status,
-)
+from ringstack.dashboard.render import confirm, delete_selected, show
+from ringstack.dashboard.request_context import PREFIX, PageRequest, page_message, raise_for_status
 
 SERVICE = "The block storage service"
 VERSION = {"OpenStack-API-Version": "volume 3.60"}
@@ -275,16 +270,10 @@ async def delete(context: PageRequest) -> Response:
     kind = context.field("kind")
     if kind not in {"volume", "snapshot"}:
         raise Refused("BadKind", "Only volumes and snapshots can be deleted here.")
-    selected = context.form.get(kind, [])
-    if selected and context.field("sure") != "yes":
-        bodies = [
-            await call_api(context, "GET", f"/{kind}s/{quote(selected_id, safe='')}")
-            for selected_id in selected
-        ]
-        items = [(body[kind]["id"], body[kind]["name"] or body[kind]["id"]) for body in bodies]
-        return await show(context, "confirm-delete.html", kind=kind, items=items, plural="volumes")
-    await delete_each(
-        selected,
-        lambda selected_id: call_api(context, "DELETE", f"/{kind}s/{quote(selected_id, safe='')}"),
+    return await delete_selected(
+        context,
+        partial(call_api, context),
+        kind,
+        "volumes",
+        lambda item: item["name"] or item["id"],
     )
-    return login.redirect(f"{PREFIX}/volumes")
