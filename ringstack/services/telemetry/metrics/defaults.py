@@ -9,11 +9,12 @@ from ringstack.services.telemetry.metrics.attributes import parse_specs
 from ringstack.services.telemetry.metrics.resource_types import GENERIC
 from ringstack.services.telemetry.metrics.times import SECOND_NS
 from ringstack.services.telemetry.service import Service
-from ringstack.services.telemetry.tables import (
-    archive_policy,
-    archive_policy_rule,
-    metric,
-    resource_type,
+from ringstack.services.telemetry.tables import archive_policy, archive_policy_rule, resource_type
+from ringstack.services.telemetry.tables.metric import (
+    ArchivePolicyRow,
+    ArchivePolicyRuleRow,
+    AttributeSpec,
+    ResourceTypeRow,
 )
 
 MINUTE_S, HOUR_S, DAY_S = 60, 3600, 86_400
@@ -32,7 +33,7 @@ POLICIES = {  # Values are (granularity, timespan) pairs in seconds, methods and
     "ceilometer-high": (FINE, MEAN, 0),
     "ceilometer-high-rate": (FINE, RATE, 0),
 }
-RULE: metric.ArchivePolicyRuleRow = {
+RULE: ArchivePolicyRuleRow = {
     "name": "default",
     "metric_pattern": "*",
     "archive_policy_name": "low",
@@ -86,12 +87,12 @@ TYPES: dict[str, JsonObject] = {
 }
 
 
-def attributes_of(name: str) -> dict[str, metric.AttributeSpec]:
+def attributes_of(name: str) -> dict[str, AttributeSpec]:
     """Return the complete attribute specifications of a built-in resource type."""
     return parse_specs(TYPES[name])
 
 
-def policy_rows() -> list[metric.ArchivePolicyRow]:
+def policy_rows() -> list[ArchivePolicyRow]:
     """Return the table rows of the default archive policies."""
     return [
         {
@@ -115,7 +116,7 @@ async def insert_defaults(service: Service) -> None:
     async with service.database.write() as db:
         if await rows.count(db, resource_type):  # Another process inserted them first.
             return
-        types: list[metric.ResourceTypeRow] = [
+        types: list[ResourceTypeRow] = [
             {"name": name, "attributes": attributes_of(name)} for name in TYPES
         ]
         await rows.insert_all(db, resource_type, types)
