@@ -65,7 +65,7 @@ def wait_for_restart(cloud: RunningCloud, victim: int, name: str = "apid") -> fl
                 arguments = (entry / "cmdline").read_bytes().split(b"\0")
             except OSError:
                 continue
-            if module in arguments and data in arguments:
+            if data in arguments and any(argument.endswith(module) for argument in arguments):
                 return load_clock.now_s()
     raise AssertionError("the supervisor started no other process")
 

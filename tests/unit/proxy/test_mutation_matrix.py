@@ -223,7 +223,6 @@ def test_matrix_reaches_every_function_that_writes_to_the_store():
     assert len(writers) > 30
     # These write only to the reserved account of upload journals: see test_upload_journal.py.
     journal_writers = {
-        ("upload_journal", "create"),
         ("upload_journal", "add_bucket"),
         ("upload_cleanup", "abort_uploads_of"),
     }

@@ -129,7 +129,7 @@ def test_unsupported_members_are_rejected_by_name(harness: SparkHarness) -> None
 def test_a_missing_image_names_the_build_command(
     harness: SparkHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ringstack.services.managed_guests.guest_api.ENGINE_PROPERTY", "absent")
+    monkeypatch.setattr("ringstack.services.managed_guests.contract.ENGINE_PROPERTY", "absent")
     assert "ringstack image build spark" in rejection(harness.submit)
 
 
