@@ -18,14 +18,14 @@ from typing import Any, NamedTuple
 import uvloop
 
 from bench.figure import RINGSTACK
-from bench.peer_queue import PEERS, ElasticMqPeer
+from bench.peers.queues import PEERS, ElasticMqPeer
 from bench.processes import cpu_seconds, memory_bytes
 from bench.quantile import percentiles_ms
 from bench.queue_clients import QueueClient, SqsClient
-from bench.report import show_table
-from cli.cloud.env import local_variables
-from cli.object_client.connection import Failed
+from bench.results.report import show_table
 from core.installation import Installation
+from ringstack.cli.cloud.env import local_variables
+from ringstack.object_client.connection import Failed
 
 BODY_BYTES = 1024
 CLIENT_COUNTS = (1, 32)

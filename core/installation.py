@@ -35,11 +35,13 @@ CONFIG = "config.json"
 SETTINGS = "ringstack.toml"  # The operator's desired settings. Only the CLI reads this file.
 SECRETS = "secrets.json"
 GENERATED_CERTIFICATE = ("tls/own.crt", "tls/own.key")  # For HTTPS without an operator's files.
-# Holds the former name and zone until a rename is complete; see `cli.cluster.rename`.
+# Holds the former name and zone until a rename is complete; see `ringstack.machine.rename`.
 RENAMING = "renaming"
 # Appended to the data directory's name for the directory of separately supervised agents.
 AGENTS_SUFFIX = ".agents"
-RESTORING = "restoring.json"  # Exists until a restore is complete; see `cli.backup.restore`.
+# After an upgrade in place, a supervisor may still be running under the earlier name.
+SUPERVISOR_MODULES = ("ringstack.supervisor", "cli.supervisor")
+RESTORING = "restoring.json"  # Exists until a restore is complete; see `ringstack.backup.restore`.
 IDENTITY = "device.json"  # File at the root of each device.
 IDENTITY_VERSION_TABLE = "identity_version"
 NOT_FOR_DEVICES = frozenset(  # Subdirectories of the data directory that cannot hold devices.
@@ -54,8 +56,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The applied settings of one machine, and the state that Ringstack maintains for it.
 
     `ringstack up` derives the settings from `ringstack.toml`, so a command that changes one must
-    also change that file (`cli.settings.file`). Each field that holds a Struct is a table of that
-    file, named without the suffix `_settings`. An unknown key is an error.
+    also change that file (`ringstack.settings.file`). Each field that holds a Struct is a table of
+    that file, named without the suffix `_settings`. An unknown key is an error.
 
     Attributes:
         node: This machine's name in the ring, which lists its devices.
@@ -65,8 +67,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             that uses only Unix sockets.
         plain_links: Disables TLS on the data path between nodes.
         objectd_count: The maximum number of storage processes. None means one per device.
-        without: The disabled services (see `apid.services`). `compute` is not a service: it means
-            that this machine runs no guests and no guest networks.
+        without: The disabled services (see `ringstack.apid.services`). `compute` is not a service:
+            it means that this machine runs no guests and no guest networks.
         former: Previous client addresses (HOST:PORT), which the catalog may still list.
         public_url: The APIs' address (SCHEME://HOST[:PORT]) if it is not this machine's own.
         public_object_url: The same for the object store.
@@ -399,7 +401,7 @@ class Installation:
     def separate_agents(self) -> Installation | None:
         """Return the agents' data directory if root runs them separately, or else None.
 
-        See `cli.supervisor.agents`.
+        See `ringstack.supervisor.agents`.
         """
         directory = Path(f"{self.data}{AGENTS_SUFFIX}")
         is_separate = directory.is_dir() and not directory.lstat().st_uid
@@ -411,15 +413,15 @@ class Installation:
             pid = int(self.pid_file.read_text())
         except (FileNotFoundError, ValueError):
             return None
-        return pid if self.process_runs(pid, "cli.supervisor") else None
+        return pid if self.process_runs(pid, *SUPERVISOR_MODULES) else None
 
     def settled(self) -> bool:
         """Return True unless a supervisor is currently starting or stopping."""
         is_running = self.supervisor_pid() is not None
         return not is_running or (self.state_file.exists() and not self.stopping_file.exists())
 
-    def process_runs(self, pid: int, module: str) -> bool:
-        """Return True if process `pid` is running `module` for this data directory.
+    def process_runs(self, pid: int, *modules: str) -> bool:
+        """Return True if process `pid` is running one of `modules` for this data directory.
 
         The PID alone is not enough, because PIDs are reused, after a reboot often by the same kind
         of process.
@@ -428,7 +430,7 @@ class Installation:
             command = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
         except OSError:
             return False
-        return module.encode() in command and bytes(self.data) in command
+        return any(name.encode() in command for name in modules) and bytes(self.data) in command
 
 
 def is_database_lost(installation: Installation, tables: Collection[str]) -> bool:

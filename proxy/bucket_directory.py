@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from core.aws.principal import ACCOUNT_PREFIX, project_of
 from core.env import Env
 from core.errors import Conflict, NotFound, PreconditionFailed
-from proxy.access.principal import ACCOUNT_PREFIX, project_of
 from store.contract import Check, Store
 from store.record import Draft, ObjectName, ObjectRecord, StoredObject
 
@@ -28,7 +28,7 @@ class BucketLocation(NamedTuple):
     """A resolved bucket: its account, attributes and container name.
 
     The request is bound to this bucket, and cannot reach a later one of the same name (see
-    `store.container_pins`).
+    `store.container.container_pins`).
     """
 
     account: str

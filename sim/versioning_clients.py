@@ -11,7 +11,8 @@ import hashlib
 from typing import Any
 
 from core.errors import NotFound, Refused, RingstackError
-from proxy.s3 import expiration, lifecycle
+from proxy.s3 import lifecycle
+from proxy.s3.operations import expiration
 from sim import history as h
 from sim.cluster import SimCluster
 from sim.env import EPOCH_US, SimEnv
@@ -20,9 +21,9 @@ from sim.versions import ENABLE, LIST, LOCKED, MARKER, NEWER_KEPT, REMOVE
 from sim.workload import ACCOUNT, OPERATION_TIMEOUT_S, InvariantViolation, iter_chunks
 from store import object_lock
 from store.cluster_store import ClusterStore
-from store.paged_history import PAGE_ENTRIES
+from store.history.paged_history import PAGE_ENTRIES
+from store.history.versions import ATTRIBUTE, ENABLED
 from store.record import Draft, ListQuery, ObjectName
-from store.versions import ATTRIBUTE, ENABLED
 
 CONTAINER = "versions"
 KEYS = tuple(ObjectName(ACCOUNT, CONTAINER, f"kept{number}") for number in range(2))
@@ -153,7 +154,6 @@ class LifecycleRunner:
     def __init__(self, cluster: SimCluster) -> None:
         self._cluster = cluster
         self._rng = cluster.fork_rng()
-        self.removed_count = 0
 
     async def run(self, passes: int) -> None:
         """Run `passes` lifecycle passes sequentially."""
@@ -180,7 +180,7 @@ class LifecycleRunner:
         """Run one lifecycle pass as the node daemon does."""
         await expiration.register_bucket(env, store, ACCOUNT, CONTAINER)
         worker = expiration.LifecycleWorker(env, store, day_us=RULE_DAY_US)
-        self.removed_count += (await worker.run_pass(await store.time.now_us())).versions
+        await worker.run_pass(await store.time.now_us())
 
 
 async def read_version(store: ClusterStore, key: ObjectName, version_id: bytes | None) -> str:

@@ -27,10 +27,10 @@ from core.errors import (
     copy_error,
 )
 from core.limits import INLINE_BYTES_MAX
-from volume.branch import BranchRow, entry_name
+from store.log_objects import DATA_MARK, Objects
 from volume.contract import Fenced, WriteCallback
-from volume.entry import END, Entry
-from volume.objects import DATA_MARK, Objects
+from volume.format.branch import BranchRow, entry_name
+from volume.format.entry import END, Entry
 from volume.recovery import Recovery
 
 log = logging.getLogger("ringstack.volume")

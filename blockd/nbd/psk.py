@@ -3,8 +3,6 @@
 Python supports pre-shared keys from 3.13 (`SSLContext.set_psk_server_callback`). On older versions,
 this module calls the OpenSSL functions through ctypes, using the context address in the first field
 of the `SSLContext` object.
-
-The TLS 1.3 cipher suites are also set through ctypes, because Python cannot select them.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ from pathlib import Path
 IDENTITY_BYTES_MAX = 128
 CIPHERS = "ECDHE-PSK-CHACHA20-POLY1305:ECDHE-PSK-AES256-CBC-SHA384:ECDHE-PSK-AES128-CBC-SHA256"
 # OpenSSL assigns SHA-256 to keys without their own hash, but prefers another hash if a certificate
-# is present.
+# is present. With another hash, it would look a key up and then continue without any proof of it.
 SUITES = b"TLS_AES_128_GCM_SHA256:TLS_CHACHA20_POLY1305_SHA256"
 _CALLBACK = ctypes.CFUNCTYPE(
     ctypes.c_uint, ctypes.c_void_p, ctypes.c_char_p, ctypes.POINTER(ctypes.c_ubyte), ctypes.c_uint
@@ -94,12 +92,12 @@ class Psk:
 
     def install(self, context: ssl.SSLContext) -> None:
         """Enable pre-shared keys on a context that serves only this connection."""
-        library = _load_openssl()
-        address = ctypes.c_void_p.from_address(id(context) + object.__basicsize__)
-        library.SSL_CTX_set_ciphersuites(address, SUITES)
         if sys.version_info >= (3, 13):
             context.set_psk_server_callback(lambda name: self.find_key(name or ""))
             return
+        library = _load_openssl()
+        address = ctypes.c_void_p.from_address(id(context) + object.__basicsize__)
+        library.SSL_CTX_set_ciphersuites(address, SUITES)
         self._callback = _CALLBACK(self._provide_key)
         library.SSL_CTX_set_psk_server_callback(address, self._callback)
 
@@ -141,6 +139,8 @@ def psk_context(psk: Psk, certificate_context: ssl.SSLContext | None = None) -> 
     context = certificate_context or ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.set_ciphers(CIPHERS if certificate_context is None else f"{CIPHERS}:ECDHE+AESGCM")
+    if sys.version_info >= (3, 13) and certificate_context is not None:
+        context.maximum_version = ssl.TLSVersion.TLSv1_2  # The library cannot select `SUITES`.
     context.num_tickets = 0
     psk.install(context)
     return context

@@ -4,20 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
+from core.auth.key_wrap import SALT_BYTES
 from core.env import Env
 from core.errors import Corrupt
 from proxy.encryption import envelope
-from proxy.encryption.chunks import SALT_BYTES, ChunkSequence
-from proxy.encryption.envelope import (
-    EncryptionEnvelope,
-    Method,
-)
-from store.record import (
-    BodyDigest,
-    Draft,
-    ObjectRecord,
-    PartMark,
-)
+from proxy.encryption.chunks import ChunkSequence
+from proxy.encryption.envelope import EncryptionEnvelope, Method
+from store.record import BodyDigest, Draft, ObjectRecord, PartMark
 
 PART_NUMBER_BYTES = 2  # Size of the part number at the start of a part's salt.
 

@@ -6,24 +6,15 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from core.auth import key_wrap
+from core.auth.key_wrap import SALT_BYTES
 from core.env import Env
 from core.errors import Refused
 from proxy.encryption import envelope
-from proxy.encryption.chunks import (
-    SALT_BYTES,
-    Layout,
-)
-from proxy.encryption.envelope import (
-    CUSTOMER,
-    KMS,
-    DataKey,
-    EncryptionEnvelope,
-    Method,
-)
-from proxy.encryption.master_keys import KeyVersions, MasterKeys, NamedKeys, keys_of
-from store.record import (
-    ObjectName,
-)
+from proxy.encryption.chunks import Layout
+from proxy.encryption.envelope import CUSTOMER, KMS, DataKey, EncryptionEnvelope, Method
+from store.master_keys import KeyVersions, MasterKeys, NamedKeys, keys_of
+from store.record import ObjectName
 
 
 class KeyWrapper:
@@ -59,7 +50,7 @@ class KeyWrapper:
         """
         if method.kind != CUSTOMER:
             return key.packed
-        return envelope.wrap(
+        return key_wrap.wrap(
             method.customer_key, key.packed, customer_key_binding(where), self.new_salt()
         )
 
@@ -118,7 +109,7 @@ class KeyWrapper:
         if object_envelope.kind == CUSTOMER:
             if not customer_key:
                 raise key_required()
-            unwrapped = envelope.unwrap(customer_key, secret, customer_key_binding(where))
+            unwrapped = key_wrap.unwrap(customer_key, secret, customer_key_binding(where))
             if unwrapped is None:
                 raise Refused("WrongCustomerKey", "The object was encrypted with a different key.")
             secret = unwrapped

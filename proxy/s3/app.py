@@ -17,6 +17,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
 
+from core.aws.audit import name_caller
+from core.aws.authenticator import Authenticator
+from core.aws.caller import ANONYMOUS_IDENTITY, AccessKey, Identity
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
 from core.http.listener import SAFE_METHODS
@@ -32,13 +35,14 @@ from core.observability.request_scope import (
     SIGNATURE,
     TOKEN,
 )
-from proxy.audit import name_caller
-from proxy.authenticator import Authenticator
 from proxy.bucket_directory import BucketDirectory, BucketLocation
-from proxy.caller import ANONYMOUS_IDENTITY, AccessKey, Identity
 from proxy.notification.notifier import Notifier
 from proxy.quota import Quotas
-from proxy.s3 import (
+from proxy.s3 import encryption, listing, metadata, sigv2, sigv4, versioning
+from proxy.s3.audit import mark_bucket_change
+from proxy.s3.authorization import authorize_operation
+from proxy.s3.call import XML_TYPE, Call
+from proxy.s3.operations import (
     access,
     attributes,
     bucket,
@@ -47,25 +51,16 @@ from proxy.s3 import (
     copy,
     cors_handlers,
     delete,
-    encryption,
-    listing,
-    metadata,
     multipart,
     multipart_listing,
     notification,
     object_lock,
     post,
-    sigv2,
-    sigv4,
-    versioning,
     website_endpoint,
 )
-from proxy.s3 import object as object_
-from proxy.s3.audit import mark_bucket_change
-from proxy.s3.authorization import authorize_operation
-from proxy.s3.call import XML_TYPE, Call
-from proxy.s3.errors import S3Error, to_s3_error
-from proxy.s3.route import (
+from proxy.s3.operations import object as object_
+from proxy.s3.protocol.errors import S3Error, to_s3_error
+from proxy.s3.protocol.route import (
     BUCKET,
     OPERATIONS,
     Target,
@@ -76,12 +71,12 @@ from proxy.s3.route import (
     query_pairs,
     target_of,
 )
+from proxy.s3.protocol.xml import error_document
 from proxy.s3.sigv4 import Message, Verified, merge_query_headers
 from proxy.s3.storage_class import PolicyByClass
 from proxy.s3.versioning import marker_headers
-from proxy.s3.xml import error_document
 from proxy.traffic import BUCKET_CONTEXT_KEY
-from store import container_pins
+from store.container import container_pins
 from store.contract import Deleted, Store
 
 log = logging.getLogger("ringstack.s3")
@@ -192,7 +187,7 @@ class S3Api:
     of `storage_class.validate_mapping`.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         store: Store,
         env: Env,
@@ -202,6 +197,7 @@ class S3Api:
         domains: Sequence[str] = ("localhost", "s3.localhost"),
         classes: PolicyByClass = MappingProxyType({}),
         quotas: Quotas | None = None,
+        notifier: Notifier | None = None,
     ) -> None:
         self._store = encryption.s3_view(store)
         self._directory = BucketDirectory(env, store)
@@ -210,7 +206,7 @@ class S3Api:
         self._env = env
         self._authenticator = authenticator
         self.region = region
-        self.notifier: Notifier | None = None
+        self.notifier = notifier
         self._classes = classes
         self._domains = tuple(domain.lower() for domain in domains)
         self._hosts: dict[bytes, str] = {}

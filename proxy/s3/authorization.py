@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
+from core.aws import policy
+from core.aws.actions import is_read_only
+from core.aws.caller import Identity
+from core.aws.condition import UNKNOWN, request_tag_conditions
+from core.aws.condition_values import common_context
 from core.errors import RingstackError
 from core.http.server import header_text
-from proxy import authorization
-from proxy.access import policy
-from proxy.access.actions import is_read_only
-from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.access.decision import INITIATOR_ACTIONS, TAGS_ATTRIBUTE, decide
 from proxy.authorization import (
     LISTING_UNKNOWN,
@@ -28,13 +29,12 @@ from proxy.authorization import (
     write_context,
 )
 from proxy.bucket_directory import BucketLocation
-from proxy.caller import Identity
 from proxy.encryption.envelope import kms_key_name
 from proxy.s3 import lock, upload
 from proxy.s3.call import Call
-from proxy.s3.condition import reveals_object
-from proxy.s3.errors import S3Error
-from proxy.s3.route import source_path
+from proxy.s3.protocol.condition import reveals_object
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.route import source_path
 from proxy.s3.sigv4 import parse_time
 from proxy.s3.versioning import format_version_id, version_of
 from proxy.snapshot import Snapshot
@@ -357,7 +357,7 @@ def request_context(call: Call, version: bytes | None = None) -> dict[str, Seque
     """
     now_us = call.env.wall_us()
     values: dict[str, Sequence[str]] = {}
-    values |= authorization.common_context(
+    values |= common_context(
         now_us,
         call.peer,
         is_secure=call.base_url.startswith("https:"),

@@ -7,23 +7,23 @@ from collections.abc import Mapping, Sequence
 from email.utils import formatdate
 from functools import lru_cache, partial
 
+from core.aws.accounts import Accounts, NullAccounts
+from core.aws.caller import Identity
+from core.aws.principal import canonical_id, project_of
 from core.env import Env
 from core.http.server import Body, Headers, Response, header_text
 from core.limits import MIB
-from proxy.access.principal import canonical_id, project_of
-from proxy.accounts import Accounts, NullAccounts
 from proxy.authorization import AuthorizationResult
 from proxy.bucket_directory import BucketDirectory, BucketLocation
-from proxy.caller import Identity
 from proxy.long_computation import compute
 from proxy.notification.notifier import Notifier
 from proxy.quota import Quotas
-from proxy.s3.errors import S3Error
 from proxy.s3.payload import Payload
-from proxy.s3.route import Target
+from proxy.s3.protocol.errors import S3Error
+from proxy.s3.protocol.route import Target
+from proxy.s3.protocol.xml import ELEMENTS_MAX, Node, parse
 from proxy.s3.sigv4 import Verified, iso_time
 from proxy.s3.storage_class import PolicyByClass
-from proxy.s3.xml import ELEMENTS_MAX, Node, parse
 from proxy.snapshot import Snapshot
 from store.contract import Store
 from store.record import OBJECTS, ObjectName

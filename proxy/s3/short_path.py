@@ -15,25 +15,28 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from core.aws.audit import name_caller
+from core.aws.caller import AccessKey, Identity
 from core.errors import RingstackError
 from core.http.server import Headers, Request, Response
 from core.limits import KIB
 from core.observability.request_scope import SIGNATURE
-from proxy.audit import name_caller
-from proxy.caller import AccessKey, Identity
 from proxy.encryption import envelope
-from proxy.s3 import metadata, sigv4, tagging, website_endpoint
+from proxy.s3 import metadata, sigv4
 from proxy.s3.app import VERIFIED_CONTEXT_KEY, S3Api
 from proxy.s3.authorization import has_full_access
 from proxy.s3.call import http_date
 from proxy.s3.lifecycle import expiration_headers
-from proxy.s3.object import add_checksum_headers, wants_checksum
+from proxy.s3.operations import website_endpoint
+from proxy.s3.operations.object import add_checksum_headers, wants_checksum
+from proxy.s3.protocol import tagging
 from proxy.traffic import BUCKET_CONTEXT_KEY
-from store import object_lock, versions
+from store import object_lock
 from store.cached_read import CachedReads
-from store.decision import stored_record
+from store.history import versions
+from store.objects.decision import stored_record
 from store.record import OBJECTS, Extent, ObjectRecord
-from store.register_types import Register
+from store.register.register_types import Register
 
 BODY_BYTES_MAX = 64 * KIB
 DESCRIPTIONS_MAX = 16_384

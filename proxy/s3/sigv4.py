@@ -20,9 +20,9 @@ from email.utils import parsedate_tz
 from functools import lru_cache
 from typing import NamedTuple
 
-from core.auth import sigv4
-from core.auth.sigv4 import ALGORITHM, SKEW_MAX_S, UNSIGNED_PAYLOAD
-from proxy.s3.errors import S3Error, check_header_value
+from core.aws import sigv4
+from core.aws.sigv4 import ALGORITHM, SKEW_MAX_S, UNSIGNED_PAYLOAD
+from proxy.s3.protocol.errors import S3Error, check_header_value
 
 DAY_S = 24 * 3600
 EXPIRES_MAX_S = 7 * DAY_S
@@ -51,7 +51,6 @@ _NOT_PROMOTED = frozenset(
         b"x-amz-trailer",
     }
 )
-_HEX = frozenset("0123456789abcdef")
 _PREFIX = b"AWS4-HMAC-SHA256 "
 SECURITY_TOKEN = b"x-amz-security-token"
 _NO_SECRET = "unknown"  # noqa: S105 - dummy secret for unknown keys, which are always rejected

@@ -20,12 +20,12 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import parse_qsl, urlencode
 
+from core.aws.principal import Principal
 from core.http.server import header_text
 from proxy.access.ownership import INITIATOR_ATTRIBUTE
-from proxy.access.principal import Principal
-from proxy.s3 import checksum
-from proxy.s3.checksum import Algorithm
-from proxy.s3.errors import S3Error
+from proxy.s3.protocol import checksum
+from proxy.s3.protocol.checksum import Algorithm
+from proxy.s3.protocol.errors import S3Error
 from store.record import Draft, ObjectRecord, ObjectRow
 
 OPEN, COMPLETING, ABORTING = "open", "completing", "aborting"
@@ -40,7 +40,7 @@ TYPE = "s3:upload-checksum-type"
 UPLOAD_ID = "s3:upload-id"
 INITIATOR_NAME = "s3:upload-initiator-name"
 INITIATOR_ARN = "s3:upload-initiator-arn"  # Only for IAM users and roles.
-GRANT = "s3:upload-grant"  # See `proxy.s3.upload_journal`.
+GRANT = "s3:upload-grant"  # See `store.upload_journal`.
 # URL-encoded. Also on the final object, for a retried completion.
 HEADERS = "s3:upload-headers"
 # Headers of CreateMultipartUpload that are condition keys. Parts cannot repeat them.

@@ -13,13 +13,13 @@ from functools import partial
 
 import msgspec
 
+from core.aws.audit import OPERATION
+from core.aws.authenticator import Authenticator
 from core.env import Env
 from core.errors import Refused, Unavailable
 from core.http.server import Request, Response
 from core.observability.audit import Operation
 from core.observability.request_scope import ACTOR, FAILED_ACTOR
-from proxy.audit import OPERATION
-from proxy.authenticator import Authenticator
 from proxy.quota import Quotas
 from proxy.swift import (
     account,
@@ -36,11 +36,11 @@ from proxy.swift import (
 from proxy.swift import object as objects
 from proxy.swift.auth import LOGIN_PATHS, SwiftAuth, authorize_request
 from proxy.swift.call import Call, SwiftContext
-from proxy.swift.errors import HTML, TEXT, SwiftError, response_of, status_page
-from proxy.swift.names import parse_path
-from proxy.swift.query import parse_query
+from proxy.swift.protocol.errors import HTML, TEXT, SwiftError, response_of, status_page
+from proxy.swift.protocol.names import parse_path
+from proxy.swift.protocol.query import parse_query
 from proxy.traffic import BUCKET_CONTEXT_KEY
-from store import container_pins
+from store.container import container_pins
 from store.contract import Store
 
 log = logging.getLogger("ringstack.swift")

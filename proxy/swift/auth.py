@@ -13,15 +13,17 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 
+from core.aws import actions
+from core.aws.audit import OPERATION, name_caller
+from core.aws.authenticator import Authenticator
+from core.aws.caller import ANONYMOUS_IDENTITY, Identity
+from core.aws.condition import UNKNOWN, request_tag_conditions
+from core.aws.condition_values import common_context
+from core.aws.principal import ACCOUNT_PREFIX
 from core.errors import Refused
 from core.http.server import Request, Response
 from core.observability.audit import Operation
 from core.observability.request_scope import ACTOR, FAILED, FAILED_ACTOR, LOGIN, TOKEN, Actor
-from proxy.access import actions
-from proxy.access.condition import UNKNOWN, request_tag_conditions
-from proxy.access.principal import ACCOUNT_PREFIX
-from proxy.audit import OPERATION, name_caller
-from proxy.authenticator import Authenticator
 from proxy.authorization import (
     LISTING_UNKNOWN,
     AccessRequester,
@@ -29,20 +31,19 @@ from proxy.authorization import (
     Context,
     acl_groups,
     authorize,
-    common_context,
     is_restricted,
     with_reauthorization,
     write_context,
 )
 from proxy.bucket_directory import BucketLocation
-from proxy.caller import ANONYMOUS_IDENTITY, Identity
 from proxy.large_objects import AuthorizeRead
 from proxy.snapshot import Snapshot
-from proxy.swift import account_acl, settings
+from proxy.swift import settings
 from proxy.swift.call import Call, SwiftContext
-from proxy.swift.errors import HTML, SwiftError, status_page
-from proxy.swift.names import quoted, split_pair
-from proxy.swift.query import SLASH, prefix_of
+from proxy.swift.protocol import account_acl
+from proxy.swift.protocol.errors import HTML, SwiftError, status_page
+from proxy.swift.protocol.names import quoted, split_pair
+from proxy.swift.protocol.query import SLASH, prefix_of
 from proxy.swift.versioning import LISTING, format_version_id, version_of
 from store.contract import Check
 from store.record import ObjectName

@@ -18,20 +18,20 @@ from pathlib import Path
 
 import msgspec
 
-from apid.services import COMPUTE
-from cli.cloud.init_data_dir import CODEC, install
-from cli.cluster.node import repair_now, store_join_response
 from core.auth import keyring
 from core.data_format import SHARED_FORMAT_MAX, SHARED_FORMAT_MIN
 from core.errors import Refused, Unavailable
 from core.real import RealEnv
 from core.rpc.membership import Member
 from core.rpc.mtls import Trust
-from noded import certificate_authority, join_token, primary, wire
 from ring.draft import Draft
 from ring.policy import Policy
 from ring.settings import Settings
 from ring.store import RingStore
+from ringstack.apid.services import COMPUTE
+from ringstack.cli.cluster.node import repair_now, store_join_response
+from ringstack.machine.init_data_dir import CODEC, install
+from ringstack.noded import certificate_authority, join_token, primary, wire
 from sim.chaos.network import Network
 from sim.chaos.node import API_PORT, OBJECT_PORT, LiveNode, Program
 from store.cluster import Cluster

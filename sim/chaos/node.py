@@ -12,13 +12,13 @@ import time
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from cli.locate_data_dir import environment_for
 from core.errors import Unavailable
 from core.fault_injection import FAULTS_FILE, FaultConfig, FaultyDisk
 from core.installation import Installation
 from ring.device import Device
 from ring.local import devices_of
 from ring.store import RingStore
+from ringstack.machine.locate_data_dir import environment_for
 from sim.chaos.network import Network, kill
 from sim.chaos.workload import Endpoints
 
@@ -29,10 +29,11 @@ COMMAND_TIMEOUT_S = 120.0
 
 
 class Program(NamedTuple):
-    """Another release: its Python interpreter, and its clone or an empty string."""
+    """Another release: its Python interpreter, its clone or "", and the module of its command."""
 
     python: str
     source: str
+    module: str = "ringstack.cli.main"
 
 
 class LiveNode:
@@ -132,8 +133,9 @@ class LiveNode:
     # -- Commands ---------------------------------------------------------------------------------
 
     def _popen(self, *arguments: str) -> subprocess.Popen[str]:
-        python, source = self.program or (sys.executable, os.environ.get("PYTHONPATH", ""))
-        command = [python, "-m", "cli.main", *arguments]
+        this_release = Program(sys.executable, os.environ.get("PYTHONPATH", ""))
+        python, source, module = self.program or this_release
+        command = [python, "-m", module, *arguments]
         return subprocess.Popen(
             self.network.command(self.number, *command, "--data", str(self.installation.data)),
             env={

@@ -12,15 +12,14 @@ from __future__ import annotations
 
 import asyncio
 import json
-import random
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import msgspec
 
-from apid.operate.replication import RebalanceMonitor
 from core.errors import RingstackError, Unavailable
 from ring.store import RingStore
+from ringstack.apid.operate.replication import RebalanceMonitor
 from sim.chaos.cluster import LiveCluster
 from sim.chaos.durability import Options, create_buckets
 from sim.chaos.load import Load, PhaseStats
@@ -79,7 +78,6 @@ class RebalanceCheck:
         self.options = options
         self.progress = progress
         self.results: list[RingChangeResult] = []
-        self._rng = random.Random(options.seed)
         # Bytes copied by noded processes that have exited.
         self._moved_before: dict[str, int] = {}
         self._load: Load | None = None

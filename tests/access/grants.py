@@ -24,23 +24,23 @@ from computed.db import consoles
 from computed.service import Service as ComputeService
 from computed.tables.server import server
 from core.auth.issuer import Issuer
-from core.auth.s3_signature import Account, signed_url
+from core.aws.s3_signature import Account, signed_url
 from core.errors import Refused, Unavailable
 from core.rpc import queue_events
 from core.sql import rows
 from core.timestamps import format_seconds
-from ec2d import instance_metadata
-from ec2d.tables import record
-from meterd.alarms import alarms, notifier
-from meterd.alarms.evaluation import Decision
-from meterd.service import Service as MeterService
-from meterd.tables.alarm import alarm_job
-from sparkd import roles
-from sparkd.tables import job_run
+from ringstack.services.ec2 import instance_metadata
+from ringstack.services.ec2.tables import record
+from ringstack.services.spark import roles
+from ringstack.services.spark.tables import job_run
+from ringstack.services.telemetry.alarms import alarms, notifier
+from ringstack.services.telemetry.alarms.evaluation import Decision
+from ringstack.services.telemetry.service import Service as MeterService
+from ringstack.services.telemetry.tables.alarm import alarm_job
 from tests.access.tenants import PASSWORD, Tenants
-from tests.support.console_harness import ConsoleUser
-from tests.support.iam_harness import document_of
-from tests.support.webhook import Webhook
+from tests.support.servers.webhook import Webhook
+from tests.support.services.console_harness import ConsoleUser
+from tests.support.services.iam_harness import document_of
 
 LIFETIME_S = 300  # Of every grant whose creator can choose one.
 _SERVER_NUMBERS = itertools.count(1)

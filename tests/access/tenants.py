@@ -24,11 +24,16 @@ from core.http.message import Request
 from core.installation import Installation
 from core.rpc.service_server import read_response_body
 from core.shared_format import FormatState
-from meterd.settings import FILE
-from queued.delivery.webhooks import Webhook
-from queued.delivery.worker import DeliveryWorker
-from stackd.messaging import parse_xml
-from tests.support.console_harness import POLL_INTERVAL_S, POLLS_MAX, ConsoleHarness, ConsoleUser
+from ringstack.services.orchestration.messaging import parse_xml
+from ringstack.services.queues.delivery.webhooks import Webhook
+from ringstack.services.queues.delivery.worker import DeliveryWorker
+from ringstack.services.telemetry.settings import FILE
+from tests.support.services.console_harness import (
+    POLL_INTERVAL_S,
+    POLLS_MAX,
+    ConsoleHarness,
+    ConsoleUser,
+)
 
 PASSWORD = "correct horse battery"
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}

@@ -11,13 +11,9 @@ from typing import Any
 
 import pytest
 
-from cli.cloud import compute_prerequisites
-from cli.guest import image as guest_image
-from tests.api.client_programs import (
-    ANSIBLE_OPENSTACK_VENV,
-    PROGRAMS,
-    TOOLS_DIR,
-)
+from ringstack.image_builder import image as guest_image
+from ringstack.machine import compute_prerequisites
+from tests.api.client_programs import ANSIBLE_OPENSTACK_VENV, PROGRAMS, TOOLS_DIR
 from tests.api.sdk_clients import client
 from tests.support import tool_install
 from tests.support.doc_page import run_page

@@ -9,15 +9,19 @@ from typing import Protocol, cast
 
 # The prefixes of the modules that guide each target's fuzzer with their coverage.
 TARGETS = {
-    "backup_archive": ("noded.backup.archive", "blockd.backup.manifest", "tarfile"),
-    "chunked_body": ("proxy.s3.chunked",),
+    "backup_archive": ("ringstack.noded.backup.archive", "blockd.backup.manifest", "tarfile"),
+    "chunked_body": ("proxy.s3.protocol.chunked",),
     # The search for a flipped bit would be too slow with instrumentation.
     "device_log": ("objectd.log.segment_", "objectd.log.writer", "objectd.device", "objectd.index"),
     "http_server": ("core.http", "core.api.server", "aiohttp.web_protocol"),
     "image_header": ("imaged.formats",),
     "nbd": ("blockd.nbd",),
-    "rpc_frame": ("core.rpc", "objectd", "noded.wire"),
-    "volume_log": ("volume", "queued.storage.codec", "meterd.store"),
+    "rpc_frame": ("core.rpc", "objectd", "ringstack.noded.wire"),
+    "volume_log": (
+        "volume",
+        "ringstack.services.queues.storage.codec",
+        "ringstack.services.telemetry.store",
+    ),
 }
 CRASHES = Path(__file__).parent / "crashes"
 

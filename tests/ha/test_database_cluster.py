@@ -21,20 +21,20 @@ import asyncpg
 import pytest
 import requests
 
-from cli.cloud.ports import free_port
 from core import node_ports
 from core.errors import Unavailable
 from core.installation import Installation
 from core.node_ports import node_port
 from core.real import RealEnv
 from core.rpc.mtls import Trust
-from noded.database_cluster import packages, record
-from noded.database_cluster.health import query_health
-from noded.database_cluster.layout import CLIENT, DATABASE, MEMBER, ROLE, SUPERUSER
-from noded.database_cluster.seat_files import FALLBACK, seat_directory
-from noded.database_cluster.verdict import HEALTHY, Health
+from ringstack.machine.ports import free_port
+from ringstack.noded.database_cluster import packages, record
+from ringstack.noded.database_cluster.health import query_health
+from ringstack.noded.database_cluster.layout import CLIENT, DATABASE, MEMBER, ROLE, SUPERUSER
+from ringstack.noded.database_cluster.seat_files import FALLBACK, seat_directory
+from ringstack.noded.database_cluster.verdict import HEALTHY, Health
 from tests.support import tool_install
-from tests.support.ha_lab import Api, HaLab, Machine, until
+from tests.support.labs.ha_lab import Api, HaLab, Machine, until
 from tests.support.packages import s3_client
 from tests.support.running_cloud import RunningCloud
 
@@ -47,7 +47,7 @@ KILLED = 99
 INTERRUPTER = f"""
 import os, pathlib, re, sys
 import click
-from cli.main import main
+from ringstack.cli.main import main
 
 seen = pathlib.Path(sys.argv.pop(1))
 
@@ -364,7 +364,9 @@ def unprivileged_cloud(data: Path) -> RunningCloud:
     os.chown(data, account.pw_uid, account.pw_gid)
     prefix = ["setpriv", f"--reuid={account.pw_uid}", f"--regid={account.pw_gid}", "--clear-groups"]
     prefix += ["env", f"HOME={data.parent}"]
-    probe = subprocess.run([*prefix, sys.executable, "-c", "import cli"], cwd="/", check=False)
+    probe = subprocess.run(
+        [*prefix, sys.executable, "-c", "import ringstack.cli"], cwd="/", check=False
+    )
     return RunningCloud(data, [] if probe.returncode else prefix)
 
 

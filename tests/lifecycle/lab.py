@@ -15,13 +15,15 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from cli.baremetal import emulators
-from cli.guest import engine_image
-from noded.database_cluster import packages as database_packages
+from ringstack.baremetal_lab import emulators
+from ringstack.image_builder import engine_image
+from ringstack.noded.database_cluster import packages as database_packages
 from sim.chaos.network import Network, ip
 from tests.lifecycle.node import CACHE, Node
-from tests.support import debian_image, ha_cleanup, tool_install
-from tests.support.ha_lab import enter_hub
+from tests.support import tool_install
+from tests.support.images import debian_image
+from tests.support.labs import ha_cleanup
+from tests.support.labs.ha_lab import enter_hub
 from tests.support.releases import ROOT
 
 PUBLIC_GATEWAY = "172.24.4.1"  # The gateway of a new cloud's public subnet.
@@ -51,7 +53,8 @@ def prepare_machines() -> Path:
 
 def prepare_engine(source: Path, engine: str) -> None:
     """Cache the downloads of `ringstack image build ENGINE` for the release in a clone."""
-    program = f"from cli.guest import engine_image; engine_image.ensure_files({engine!r}, print)"
+    package = "ringstack.image_builder" if (source / "ringstack").exists() else "cli.guest"
+    program = f"from {package} import engine_image; engine_image.ensure_files({engine!r}, print)"
     subprocess.run([sys.executable, "-c", program], cwd=source, check=True)
 
 

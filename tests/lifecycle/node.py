@@ -12,11 +12,12 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
-from cli import packaged
-from cli.guest import image as guest_image
 from core.installation import Installation
-from noded.database_cluster.record import read_record
-from noded.database_cluster.seat_files import seat_directory
+from ringstack.image_builder import image as guest_image
+from ringstack.machine import packaged
+from ringstack.noded.database_cluster.record import read_record
+from ringstack.noded.database_cluster.seat_files import seat_directory
+from sim.chaos.rolling_upgrade import program_at
 from tests.lifecycle.container import TIMEOUT_S, Container
 from tests.lifecycle.waiting import until
 from tests.support import tool_install
@@ -121,6 +122,7 @@ class Node(Container, abc.ABC):
         """Assert that no daemon has logged an error that the sandbox or a file's owner causes."""
         script = f"cat {DATA}*/logs/*.log; journalctl -u ringstack -u ringstack-agents"
         logs = self.run("sh", "-ec", script)
+        assert "No module named" not in logs, "A process outlived the files of its release."
         for error in ("Read-only file system", "Permission denied", "Operation not permitted"):
             lines = [line for line in logs.splitlines() if error in line]
             assert not lines, f"A daemon on {self.name} was denied access: {lines[0]}"
@@ -207,9 +209,11 @@ class SourceNode(Node):
     def install(self, release: Path) -> None:
         command = self.path("/usr/local/bin/ringstack")
         variables = f"PYTHONPATH='{release}' RINGSTACK_DATA={DATA}"
-        command.write_text(f"#!/bin/sh\n{variables} exec '{sys.executable}' -m cli.main \"$@\"\n")
+        module = program_at(release).module
+        command.write_text(f"#!/bin/sh\n{variables} exec '{sys.executable}' -m {module} \"$@\"\n")
         command.chmod(0o755)
-        self.run(sys.executable, "-m", "cli.cloud.compute_prerequisites")  # As in `make setup`.
+        # As in `make setup`.
+        self.run(sys.executable, "-m", "ringstack.machine.compute_prerequisites")
         self.run("mkdir", "--parents", DISK)
 
     def reboot(self) -> None:

@@ -19,19 +19,19 @@ import pytest
 from alembic import command
 
 from authd.migrations import SCHEMA
-from cli.cloud import compute_prerequisites
-from cli.database_snapshot import import_snapshot
-from cli.guest import image as guest_image
 from core.backup_status import read_status
 from core.installation import Installation
 from core.sql.database import Database
 from core.sql.migration import config_of
-from noded.backup.contents import state_digest
-from noded.backup.snapshot import snapshot_postgresql
+from ringstack.database_snapshot import import_snapshot
+from ringstack.image_builder import image as guest_image
+from ringstack.machine import compute_prerequisites
+from ringstack.noded.backup.contents import state_digest
+from ringstack.noded.backup.snapshot import snapshot_postgresql
 from tests.old_data import contents
 from tests.support import tool_install
-from tests.support.postgres import PostgresServer
 from tests.support.running_cloud import BIN, RunningCloud
+from tests.support.servers.postgres import PostgresServer
 from tests.system.guests import wait_until
 from tests.system.nodes import free_ports, join, nodes
 

@@ -17,15 +17,16 @@ import openstack
 import pytest
 from msgspec.structs import replace
 
-from cli.cloud import compute_prerequisites
-from cli.guest import image as guest_image
-from cli.main import find_system_tools
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
-from dashboard.pages.documentation import published_files
-from tests.support import debian_image, packages, tool_install
+from ringstack.dashboard.pages.documentation import published_files
+from ringstack.image_builder import image as guest_image
+from ringstack.machine import compute_prerequisites
+from ringstack.machine.privileges import find_system_tools
+from tests.support import packages, tool_install
+from tests.support.images import debian_image
+from tests.support.labs.two_node_lab import until
 from tests.support.packages import SplitCloud, as_user, chroot_command, in_root, s3_client
-from tests.support.two_node_lab import until
 from tests.system.cloud_files import credentials
 from tests.system.debian_guests import TIMEOUT_S, Guest
 
@@ -111,7 +112,8 @@ def test_package_has_no_trace_of_the_build_machine(package: Path, tmp_path: Path
     assert search.returncode == 1
     (harness,) = tmp_path.glob("tree/usr/lib/ringstack/lib/*/site-packages")
     assert [*harness.rglob("direct_url.json"), *tmp_path.rglob("pip.conf")] == []
-    assert list(harness.glob("cli/__pycache__/main.*.pyc"))
+    assert list(harness.glob("ringstack/cli/__pycache__/main.*.pyc"))
+    assert (harness / "ringstack/dashboard/docs/index.md").is_file()
     shipped = [path.parent.name for path in packages.SOURCE.glob("*/__init__.py")]
     sources = (path for name in shipped for path in (packages.SOURCE / name).rglob("*.*"))
     names = (path.relative_to(packages.SOURCE) for path in sources)

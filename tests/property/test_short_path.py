@@ -26,21 +26,21 @@ from core.auth.identity import Identity
 from core.auth.identity_client import IdentityLink
 from core.auth.identity_wire import KeyReply
 from core.auth.revocation import USER, Revocation
+from core.aws.authenticator import RpcAuthenticator
 from core.errors import Refused
 from core.http.server import HttpConnection, HttpServer
 from core.installation import Config
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
 from core.observability.request_scope import ACTOR
-from proxy.authenticator import RpcAuthenticator
 from proxy.main import create_router
 from store import object_lock
 from store.cluster_store import ClusterStore
 from store.record import Draft, ObjectName
-from store.record_cache import RecordCache
+from store.register.record_cache import RecordCache
 from tests.support.encrypted_store import encrypted
 from tests.support.local_cluster import KEY, LocalCluster
-from tests.unit.proxy_s3.signer import HEADER, NONE, QUERY, RawRequest, Signer
+from tests.unit.proxy.s3.signer import HEADER, NONE, QUERY, RawRequest, Signer
 
 ACCOUNT = "AUTH_p"
 HOST = "127.0.0.1:8080"

@@ -16,7 +16,6 @@ from botocore.auth import S3SigV4Auth, SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from apid.iam.app import IAM, STS
 from core.api.audit import QUERY_LOGIN, QUERY_READ
 from core.http.listener import SAFE_METHODS
 from core.http.message import Request
@@ -25,10 +24,11 @@ from core.observability.log_files import rotated_files
 from core.observability.request_scope import ANONYMOUS_ACTOR, TOKEN, Actor
 from core.runtime import daemon_log
 from core.settings.log import LogSettings
-from dashboard.app import LOGIN_PATHS
-from dashboard.routes import PAGES
-from proxy.s3.route import BUCKET, OPERATIONS
-from tests.support.console_harness import SECRETS, ConsoleHarness, ConsoleUser
+from proxy.s3.protocol.route import BUCKET, OPERATIONS
+from ringstack.dashboard.app import LOGIN_PATHS
+from ringstack.dashboard.routes import PAGES
+from ringstack.services.iam.app import IAM, STS
+from tests.support.services.console_harness import SECRETS, ConsoleHarness, ConsoleUser
 
 VARIABLE = re.compile(r"\{\w+\}")
 # The routes that accept POST but leave no event: queries, metric samples and agent reports.

@@ -9,10 +9,10 @@ from typing import Any
 
 from core.errors import RingstackError
 from sim.injection import Patch, inject
+from store.history.versions import ATTRIBUTE, ENABLED
 from store.record import ListQuery
-from store.registers import Registers
+from store.register.registers import Registers
 from store.split.splitter import Splitter
-from store.versions import ATTRIBUTE, ENABLED
 from tests.sim.split_histories import (
     fill,
     merge,
@@ -21,7 +21,7 @@ from tests.sim.split_histories import (
     request_repeated_after_a_reclaimed_deletion,
     write_after_the_final_copy,
 )
-from tests.unit.proxy_store.cloud import A, C, Cloud, object_name
+from tests.unit.store.cloud import A, C, Cloud, object_name
 
 History = Callable[[Cloud], Awaitable[bool]]
 

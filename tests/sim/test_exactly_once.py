@@ -8,11 +8,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.exactly_once_histories import (
-    BODY,
-    HISTORIES,
-)
-from tests.unit.proxy_store.cloud import on_cloud
+from tests.sim.exactly_once_histories import BODY, HISTORIES
+from tests.unit.store.cloud import on_cloud
 
 
 @pytest.mark.parametrize("mutant", sorted(HISTORIES))

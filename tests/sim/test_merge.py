@@ -11,19 +11,11 @@ from core.errors import NotFound
 from store import envelope
 from store.pending_changes import ChangeList, PendingChange
 from store.record import OBJECTS
-from store.register_types import NewRecord
+from store.register.register_types import NewRecord
 from store.split.splitter import Splitter
-from tests.sim.merge_histories import (
-    HISTORIES,
-    History,
-    ranges_of,
-)
-from tests.sim.split_histories import (
-    around,
-    fill,
-    merge,
-)
-from tests.unit.proxy_store.cloud import A, C, Cloud, object_name, on_cloud
+from tests.sim.merge_histories import HISTORIES, History, ranges_of
+from tests.sim.split_histories import around, fill, merge
+from tests.unit.store.cloud import A, C, Cloud, object_name, on_cloud
 
 
 @pytest.mark.parametrize(("mutant", "history"), HISTORIES)

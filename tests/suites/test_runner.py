@@ -28,7 +28,9 @@ class Repository:
     def __init__(self, root: Path) -> None:
         self.root = root
         self.write(".gitignore", "build/\n__pycache__/\n")
-        self.write("pytest.ini", "[pytest]\nmarkers = long\naddopts = -p tests.support.long_plugin")
+        self.write(
+            "pytest.ini", "[pytest]\nmarkers = long\naddopts = -p tests.support.plugins.long_plugin"
+        )
         self.write_test(FIRST, "pass")
         self.write_test(SECOND, "pass")
         self.commit()
@@ -78,15 +80,17 @@ def repository(tmp_path: Path) -> Repository:
 def test_pass_outlives_its_commit_until_an_input_changes(repository: Repository) -> None:
     assert repository.run("queues") == (0, [FIRST, SECOND])
     shutil.rmtree(repository.root / ".git")
-    repository.write("metald/unrelated.py", "")
+    repository.write("ringstack/services/baremetal/unrelated.py", "")
     repository.commit()
     assert repository.stale_reason() is None
     assert repository.run("queues") == (0, [])
-    repository.write("queued/engine.py", "")
+    repository.write("ringstack/services/queues/engine.py", "")
     repository.write("tests/support/harness.py", "")
     repository.write_test(FIRST, "os._exit(0)")
     repository.commit()
-    assert str(repository.stale_reason()).endswith(": queued/, tests, test helpers")
+    assert str(repository.stale_reason()).endswith(
+        ": ringstack/services/queues/, tests, test helpers"
+    )
     assert repository.run("queues") == (1, [FIRST, SECOND])
     assert "The suite last passed on" in repository.page()
 
@@ -134,7 +138,7 @@ def test_output_of_a_failed_run_belongs_to_the_owner_of_the_clone(repository: Re
 
 
 def test_uncommitted_code_is_never_published(repository: Repository) -> None:
-    repository.write_test(FIRST, "open('requirements.txt', 'w').close()")
+    repository.write_test(FIRST, "open('pyproject.toml', 'w').close()")
     repository.commit()
     assert repository.run("queues") == (1, [FIRST, SECOND])  # The tree changes during this run.
     assert repository.run("queues") == (0, [FIRST, SECOND])

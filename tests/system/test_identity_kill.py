@@ -12,9 +12,9 @@ import pytest
 import requests
 
 from tests.support import load_clock
-from tests.support.cost_limit import CostLimit
+from tests.support.labs.two_node_lab import until
+from tests.support.plugins.cost_limit import CostLimit
 from tests.support.running_cloud import RunningCloud, kill, wait_for_exit
-from tests.support.two_node_lab import until
 
 KILLS = 3
 WRITES_PER_KILL = 10
@@ -65,7 +65,7 @@ def wait_for_restart(cloud: RunningCloud, victim: int, name: str = "apid") -> fl
                 arguments = (entry / "cmdline").read_bytes().split(b"\0")
             except OSError:
                 continue
-            if module in arguments and data in arguments:
+            if data in arguments and any(argument.endswith(module) for argument in arguments):
                 return load_clock.now_s()
     raise AssertionError("the supervisor started no other process")
 

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 import requests
 
-from cli.cloud.self_signed import ensure_certificate
 from core.fault_injection import FAULTS_FILE
 from core.installation import Installation, api_url, object_url
-from noded.cluster_state.activation import activate
-from tests.support.ha_lab import HaLab
-from tests.support.postgres import PostgresServer
+from ringstack.machine.self_signed import ensure_certificate
+from ringstack.noded.cluster_state.activation import activate
+from tests.support.labs.ha_lab import HaLab
 from tests.support.running_cloud import RunningCloud
+from tests.support.servers.postgres import PostgresServer
 from tests.system.guests import wait_until
 from tests.system.nodes import follows_the_database, free_ports, join
 

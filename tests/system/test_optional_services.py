@@ -11,10 +11,10 @@ from urllib.error import HTTPError
 
 import pytest
 
-from apid.services import OPTIONAL, SERVICES
-from cli.cloud.apply_settings import apply_settings, resolve
-from cli.cloud.ports import free_port
 from core.installation import Installation
+from ringstack.apid.services import OPTIONAL, SERVICES
+from ringstack.cli.cloud.apply_settings import apply_settings, resolve
+from ringstack.machine.ports import free_port
 from tests.support.running_cloud import BIN, RunningCloud
 from tests.system.admin_client import Admin
 
@@ -22,7 +22,8 @@ ALL_OFF = [word for name in OPTIONAL for word in ("--without", name)]
 ALL_ON = [word for name in OPTIONAL for word in ("--with", name)]
 # The CLI shares modules with the operator API, so only its definition counts.
 PACKAGES = [entry.package for entry in SERVICES if entry.optional and entry.name != "operate"]
-OPTIONAL_IMPORT = re.compile(rf"import '((?:{'|'.join(PACKAGES)}|apid\.operate\.app)\b[\w.]*)'")
+MODULES = [*PACKAGES, "ringstack.apid.operate.app"]
+OPTIONAL_IMPORT = re.compile(rf"import '((?:{'|'.join(MODULES)})\b[\w.]*)'")
 
 
 @pytest.fixture

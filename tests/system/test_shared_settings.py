@@ -12,9 +12,9 @@ import pytest
 import requests
 
 from core.errors import Unavailable
-from noded.cluster_state.activation import activate
-from tests.support.ha_lab import Api, HaLab, Machine, until
-from tests.support.postgres import PostgresServer
+from ringstack.noded.cluster_state.activation import activate
+from tests.support.labs.ha_lab import Api, HaLab, Machine, until
+from tests.support.servers.postgres import PostgresServer
 from tests.system.nodes import follows_the_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

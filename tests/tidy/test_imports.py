@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import graphlib
 import importlib.util
+import re
 import sys
 import tomllib
 from pathlib import Path
 
-from apid.services import SERVICES
+from ringstack.apid.services import SERVICES
 from tests.tidy.source import PACKAGES, ROOT, modules
 
 
@@ -21,14 +22,10 @@ def test_project_packages_resolve_to_this_tree() -> None:
         assert Path(spec.origin).is_relative_to(ROOT), f"{package} comes from {spec.origin}"
 
 
-def test_every_package_is_listed_in_pyproject() -> None:
-    """The list is manual, and an omission only breaks installs without the source tree."""
-    listed = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["packages"]
-    files = (
-        init_file for package in PACKAGES for init_file in (ROOT / package).rglob("__init__.py")
-    )
-    on_disk = {".".join(init_file.parent.relative_to(ROOT).parts) for init_file in files}
-    assert {name for name in on_disk if not name.startswith("tests")} <= set(listed)
+def test_every_source_directory_is_a_package() -> None:
+    """A wheel omits a directory without `__init__.py`, although a clone can import it."""
+    directories = {(ROOT / module.path).parent for module in modules()}
+    assert [path for path in directories if not (path / "__init__.py").exists()] == []
 
 
 def test_every_service_is_covered_by_the_static_checks() -> None:
@@ -36,6 +33,23 @@ def test_every_service_is_covered_by_the_static_checks() -> None:
     typed = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["mypy"]["packages"]
     packages = {entry.package.partition(".")[0] for entry in SERVICES}
     assert packages <= set(PACKAGES) & set(typed), "add the package to the lists in pyproject.toml"
+
+
+def test_every_service_names_its_public_modules() -> None:
+    tools = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]
+    (contract,) = (c for c in tools["importlinter"]["contracts"] if c["type"] == "public_modules")
+    listed = ("ringstack.apid", *(entry.partition(":")[0] for entry in contract["services"]))
+    assert [entry.name for entry in SERVICES if not entry.package.startswith(listed)] == []
+    assert re.findall(r" (?:db|tables)\b", " ".join(contract["services"])) == []
+
+
+def test_no_write_names_a_table_of_a_read_model() -> None:
+    for module in modules():
+        for imported in re.findall(r"read_model import (\([^)]*|.*)", module.text):
+            names = "|".join(re.findall(r"(\w+)(?:,|$)", imported))
+            write = r"\.(?:insert|upsert|update|delete)\w*\("
+            pattern = rf"(?:rows|sa){write}\s*(?:[\w.]+,\s*)?(?:{names})[,)]|\b(?:{names}){write}\)"
+            assert re.findall(pattern, module.text) == [], module.path
 
 
 def test_every_internal_import_resolves_to_a_file() -> None:
@@ -55,8 +69,8 @@ def test_every_internal_import_resolves_to_a_file() -> None:
 
 
 def test_every_third_party_import_is_declared() -> None:
-    """Each imported library is in requirements.txt or the standard library."""
-    listed = (ROOT / "requirements.txt").read_text().lower().replace("-", "_")
+    """Each imported library is in requirements/runtime.txt or the standard library."""
+    listed = (ROOT / "requirements/runtime.txt").read_text().lower().replace("-", "_")
     distributions = {
         "pyeclib": "pyeclib",
         "re2": "google_re2",

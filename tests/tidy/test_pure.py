@@ -19,9 +19,9 @@ IMPURE |= {"tempfile", "shutil", "selectors", "signal", "multiprocessing", "uvlo
 TYPES_ONLY = {
     "sim/faults.py": {"random"},
     "sim/plane/faults.py": {"random"},
-    "meterd/metrics/validators.py": {"uuid"},
+    "ringstack/services/telemetry/metrics/validators.py": {"uuid"},
     # These UUIDs are derived from a name, not random.
-    "meterd/metrics/resource_id.py": {"uuid"},
+    "ringstack/services/telemetry/metrics/resource_id.py": {"uuid"},
 }
 
 # Protocols, plain types and constants that pure modules may import.
@@ -45,7 +45,7 @@ ALLOWED_VALUES = {
     "core.sql.table.Partial",
     "core.sql.table.R",
     "imaged.tables.image.image",  # A table definition, for building conditions.
-    "meterd.metrics.reading.MeasuresQuery",
+    "ringstack.services.telemetry.metrics.reading.MeasuresQuery",
     "objectd.index.interface.BAD_ROW",
     "objectd.index.interface.Index",
     "proxy.large_objects.DYNAMIC_SEGMENTS_MAX",
@@ -53,12 +53,12 @@ ALLOWED_VALUES = {
     "proxy.large_objects.LINK_SUFFIX",
     "proxy.large_objects.Segment",
     "store.contract.Check",
-    "store.register_types.MutationResult",
-    "store.register_types.NewRecord",
-    "store.register_types.StoredRecord",
-    "proxy.swift.errors.SwiftError",
-    "proxy.swift.errors.status_line",
-    "proxy.swift.errors.status_of",
+    "store.register.register_types.MutationResult",
+    "store.register.register_types.NewRecord",
+    "store.register.register_types.StoredRecord",
+    "proxy.swift.protocol.errors.SwiftError",
+    "proxy.swift.protocol.errors.status_line",
+    "proxy.swift.protocol.errors.status_of",
     "proxy.swift.report.Report",
     "volume.contract.BLOCK_BYTES",
     "volume.contract.Extent",
@@ -71,9 +71,9 @@ ALLOWED_VALUES = {
 # Modules that contain only such values and protocols.
 PLAIN_MODULES = {
     "computed.contract",
-    "meterd.alarms.definition",  # Validated user input.
-    "meterd.contract",
-    "meterd.points",
+    "ringstack.services.telemetry.alarms.definition",  # Validated user input.
+    "ringstack.services.telemetry.contract",
+    "ringstack.services.telemetry.points",
 }
 
 ENV_ONLY_IMPORTS = {
@@ -125,7 +125,8 @@ def test_pure_modules_import_only_values_from_impure_ones() -> None:
             if target is None or target.path.endswith("__init__.py") or target.pure:
                 continue
             is_allowed = name in ALLOWED_VALUES or {name, name.rpartition(".")[0]} & PLAIN_MODULES
-            is_row_type = ".tables." in name and name.rpartition(".")[2][0].isupper()
+            has_rows = ".tables." in name or ".read_model." in name
+            is_row_type = has_rows and name.rpartition(".")[2][0].isupper()
             assert is_allowed or is_row_type, f"{module.path} is pure and imports {name}"
 
 
@@ -137,7 +138,19 @@ def calls_urandom(module: Module) -> bool:
 
 
 @pytest.mark.parametrize(
-    "package", ["core", "authd", "apid", "dashboard", "ring", "objectd", "store", "proxy"]
+    "package",
+    [
+        "core",
+        "authd",
+        "ringstack/apid",
+        "ringstack/services/iam",
+        "ringstack/services/queues/control_plane",
+        "ringstack/dashboard",
+        "ring",
+        "objectd",
+        "store",
+        "proxy",
+    ],
 )
 def test_clocks_randomness_threads_and_processes_go_through_env(package: str) -> None:
     """This lets the simulator control them."""
@@ -152,9 +165,9 @@ def test_clocks_randomness_threads_and_processes_go_through_env(package: str) ->
 
 def test_wall_clocks_are_not_read_through_datetime() -> None:
     """`datetime.now` also reads the wall clock."""
-    for module in modules(
-        *(package for package in PACKAGES if package not in {"noded", "cli", "sim", "bench"})
-    ):
+    lower_tiers = set(PACKAGES) - {"ringstack", "sim", "bench"}
+    api_process = ("ringstack/apid", "ringstack/dashboard", "ringstack/services")
+    for module in modules(*lower_tiers, *api_process):
         for node in module.nodes:
             reads = (
                 isinstance(node, ast.Call)
@@ -171,6 +184,8 @@ def test_isdigit_is_always_paired_with_isascii() -> None:
 
     Such a value in a tenant's image once blocked a whole host's desired state.
     """
-    for module in modules("authd", "blockd", "computed", "dashboard", "imaged", "networkd"):
+    for module in modules(
+        "authd", "blockd", "computed", "ringstack/dashboard", "imaged", "networkd"
+    ):
         for line in module.text.splitlines():
             assert ".isdigit()" not in line or ".isascii()" in line, f"{module.path}: {line}"

@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from blockd.operations.filesystems import Filesystem, format_volume
-from cli.main import find_system_tools
 from computed.db import servers
 from core.errors import Refused
+from ringstack.machine.privileges import find_system_tools
 from tests.support import nbd_tools
-from tests.support.compute_harness import IMAGE, ComputeHarness
+from tests.support.services.compute_harness import IMAGE, ComputeHarness
 
 MIB = 1 << 20
 

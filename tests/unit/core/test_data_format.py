@@ -10,9 +10,6 @@ import msgspec
 import pytest
 import xxhash
 
-from apid.schema_revisions import known_revisions
-from apid.services import SCHEMA_OWNERS, SERVICES
-from cli.upgrade.rollback import PREVIOUS_KEYS
 from core.checksummed_json import with_sum, without_sum
 from core.data_format import DATA_FORMAT, FIRST_SHARED_FORMAT, SHARED_FORMAT_MAX
 from core.errors import Corrupt, Refused
@@ -21,22 +18,25 @@ from core.rpc import frame
 from core.sql.migration import revisions_of
 from objectd.identity import DeviceIdentity, read_identity
 from objectd.main import check_identity
-from tests.unit.noded.cluster import create_primary
+from ringstack.apid.schema_revisions import known_revisions
+from ringstack.apid.services import SCHEMA_OWNERS, SERVICES
+from ringstack.upgrade.rollback import PREVIOUS_KEYS
+from tests.unit.ringstack.noded.cluster import create_primary
 
 DEVICE = DeviceIdentity(3, "d3", "installation", 10, 7)
 
 VERSION_CONSTANTS = (
     "blockd.backup.manifest:FORMAT",
     "blockd.agent.spool:MAGIC",
-    "meterd.store.block:MAGIC",
-    "meterd.store.entry:MAGIC",
+    "ringstack.services.telemetry.store.block:MAGIC",
+    "ringstack.services.telemetry.store.entry:MAGIC",
     "objectd.log.hints:VERSION",
     "objectd.index.interface:FORMAT",
     "objectd.log.record:VERSION",
     "ring.draft:FORMAT",
     "ring.file:VERSION",
-    "volume.entry:VERSION",
-    "volume.state:VERSION",
+    "volume.format.entry:VERSION",
+    "volume.format.state:VERSION",
 )
 STORED_RECORDS = (
     "core.installation:Secrets",
@@ -57,11 +57,15 @@ STORED_RECORDS = (
     "store.record:Split",
     "store.record:Summary",
     "store.record:Versions",
-    "volume.checkpoint:Root",
-    "volume.state:Checkpoint",
-    "volume.state:Pin",
-    "volume.state:VolumeState",
+    "volume.format.checkpoint:Root",
+    "volume.format.state:Checkpoint",
+    "volume.format.state:Pin",
+    "volume.format.state:VolumeState",
 )
+# The order of the schemas in the fingerprint. Append a new service.
+SCHEMA_ORDER = """messaging identity load-balancer block-storage compute-api database ec2
+    managed-guests image baremetal telemetry network cluster key-manager data-processing
+    orchestration""".split()  # noqa: SIM905
 # Add an entry for each new version. Never change an entry that has been published.
 FINGERPRINTS = {
     2: "364859ab59c9005b",
@@ -78,7 +82,7 @@ def resolve(path: str) -> object:
 
 
 def test_changed_stored_format_requires_a_new_version() -> None:
-    owners = sorted(SCHEMA_OWNERS, key=lambda entry: entry.package)
+    owners = sorted(SCHEMA_OWNERS, key=lambda entry: SCHEMA_ORDER.index(entry.name))
     schemas = [entry.load_schema() for entry in owners]
     # The first tables of a new service change no format, because older releases ignore them.
     heads = [schema.head for schema in schemas if schema.head != "0001"]

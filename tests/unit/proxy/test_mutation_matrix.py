@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 import proxy
-from proxy.s3 import control
-from proxy.s3.expiration import LifecycleWorker
-from proxy.s3.route import OPERATIONS
+from proxy.s3.operations import control
+from proxy.s3.operations.expiration import LifecycleWorker
+from proxy.s3.protocol.route import OPERATIONS
 from proxy.swift import app as swift_app
 from store import object_lock
 from store.contract import Store
@@ -197,7 +197,7 @@ def test_matrix_reaches_every_function_that_writes_to_the_store():
     writes = {name for name in vars(Store) if name.startswith(prefixes)}
     writers = set()
     for package in ("s3", "swift"):
-        for path in (Path(proxy.__file__).parent / package).glob("*.py"):
+        for path in (Path(proxy.__file__).parent / package).rglob("*.py"):
             for function in ast.walk(ast.parse(path.read_text())):
                 if isinstance(function, ast.AsyncFunctionDef) and any(
                     isinstance(node, ast.Attribute)
@@ -223,7 +223,6 @@ def test_matrix_reaches_every_function_that_writes_to_the_store():
     assert len(writers) > 30
     # These write only to the reserved account of upload journals: see test_upload_journal.py.
     journal_writers = {
-        ("upload_journal", "create"),
         ("upload_journal", "add_bucket"),
         ("upload_cleanup", "abort_uploads_of"),
     }

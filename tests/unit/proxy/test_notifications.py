@@ -9,30 +9,30 @@ from types import SimpleNamespace
 
 import pytest
 
-from apid.operate.event_checks import backlog_findings
 from core.auth.identity import Identity as Verified
 from core.auth.identity_wire import PrincipalName
+from core.aws.caller import AccessKey, caller_of
 from core.observability.request_scope import RequestScope
 from proxy.archive_names import ARCHIVE
-from proxy.caller import AccessKey, caller_of
 from proxy.expirer import expire_device
 from proxy.notification import rules
 from proxy.notification.backlog_report import backlog_samples
 from proxy.notification.notifier import Notifier
 from proxy.notification.selection import CONSUMER, record_events
-from proxy.s3.expiration import LifecycleWorker
 from proxy.s3.lifecycle import DAY_US
-from queued.engine import queues, subscriptions
-from queued.engine.records import Queue, Subscription, Topic
+from proxy.s3.operations.expiration import LifecycleWorker
+from ringstack.apid.operate.event_checks import backlog_findings
+from ringstack.services.queues.engine import queues, subscriptions
+from ringstack.services.queues.engine.records import Queue, Subscription, Topic
 from sim.cluster import SimCluster
 from sim.faults import no_faults
 from sim.loop import SimLoop
 from store.changes.backlog import RETRY_MAX_US
+from store.history.versions import ATTRIBUTE as VERSIONING
+from store.history.versions import ENABLED
 from store.record import Draft
-from store.versions import ATTRIBUTE as VERSIONING
-from store.versions import ENABLED
-from tests.support.internal_queues import REGION, InternalQueues
-from tests.support.queue_engine import create_queue
+from tests.support.queues.internal_queues import REGION, InternalQueues
+from tests.support.queues.queue_engine import create_queue
 from tests.unit.proxy.callers import NUMBERS, OWNER_ACCOUNT
 from tests.unit.proxy.harness import Harness, Reply, allow, object_name, policy_document
 from tests.unit.proxy.mutation_setup import prepare

@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from core.auth.identity import Identity
-from proxy.caller import AccessKey, IamAttributes
-from proxy.s3 import upload_cleanup, upload_journal
+from core.aws.caller import AccessKey, IamAttributes
+from proxy.s3 import upload_cleanup
 from proxy.s3.upload_cleanup import abort_uploads_of
+from store import upload_journal
 from store.record import PARTS, ListQuery
 from tests.unit.proxy.callers import CALLERS, OWNER_ACCOUNT
 from tests.unit.proxy.harness import BUCKET, Harness, allow, completion_body, policy_document

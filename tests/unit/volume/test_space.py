@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from cli.fsck.checker import Checker
 from core.errors import NotFound
 from core.real import RealEnv
+from ringstack.fsck.checker import Checker
+from store.log_objects import ACCOUNT
 from store.record import ListQuery
 from store.repair.throttle import Throttle
 from store.sweep.orphans import OrphanSweep
@@ -19,13 +20,12 @@ from tests.contract.volume_tuning import SMALL_TUNING
 from tests.model.memory_store import MemoryStore
 from tests.support.local_cluster import POLICIES, LocalCluster
 from tests.support.virtual_time import World, run
-from tests.unit.proxy_repair.replicas import repair
+from tests.unit.store.repair.replicas import repair
 from volume import removal
 from volume.contract import BLOCK_BYTES
+from volume.format.state import VolumeState, next_state
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes, volumes_on
-from volume.objects import ACCOUNT
-from volume.state import VolumeState, next_state
 
 B = BLOCK_BYTES
 

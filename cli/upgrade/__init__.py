@@ -1,1 +1,0 @@
-"""Upgrades and rollbacks of a node, and the `ringstack upgrade` commands."""

@@ -1,1 +1,0 @@
-"""Creation, storage and scheduling of backup archives. `cli.backup` restores them."""

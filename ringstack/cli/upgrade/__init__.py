@@ -1,0 +1,1 @@
+"""The `ringstack upgrade` commands."""
