@@ -165,7 +165,7 @@ def test_image_serves_objects_as_an_unprivileged_user(tmp_path: Path) -> None:
     leaks = ("etc/apt", "etc/hostname", "etc/resolv.conf", "var/log/*", "root/.*/*")
     assert [path for pattern in leaks for path in root.glob(pattern)] == []
     # The image has the files of the Debian package, which has those of a wheel.
-    [documentation] = root.glob("usr/lib/ringstack/lib/*/site-packages/dashboard/docs")
+    [documentation] = root.glob("usr/lib/ringstack/lib/*/site-packages/*/dashboard/docs")
     assert [name for name in published_files() if not (documentation / name).is_file()] == []
 
     variables = (*packages.port_variables(), "RINGSTACK_REGION=eu-test-1")
