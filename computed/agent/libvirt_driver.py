@@ -70,6 +70,7 @@ from computed.contract import (
 )
 from core.env import Env
 from core.errors import NotFound, Refused, Unavailable
+from core.runtime.system_packages import install_advice
 
 log = logging.getLogger("ringstack.compute")
 
@@ -261,10 +262,7 @@ class LibvirtHypervisor:
 
         def call() -> None:
             if domain.firmware == UEFI and not Path(self._host_settings.uefi.code).exists():
-                text = (
-                    "this host has no UEFI firmware for guests: run `make setup` to install "
-                    "it (Debian's ovmf)"
-                )
+                text = f"this host has no UEFI firmware for guests: {install_advice('ovmf')}"
                 raise Refused("NoFirmware", text)
             for other_id in set(self._server_ids()) - {domain.server_id}:
                 if guest_user(other_id) == guest_user(domain.server_id):

@@ -13,6 +13,7 @@ from core.errors import NotFound, Refused, Unavailable
 from core.fair_lock import FairLock
 from core.jobs.attempt import confirm
 from core.runtime import sandbox
+from core.runtime.system_packages import install_advice
 from imaged.content import ImageStore, data_runs, raw_volume_id, round_up_to_block
 from imaged.formats.detect import CONVERTIBLE_FORMATS, rejection_reason
 from imaged.ingest.format_check import inspect_volume
@@ -21,7 +22,7 @@ from imaged.service import Service
 from imaged.tables.image import ImageRow
 
 TOOL = "qemu-img"
-INSTALL_HINT = "qemu-img is not installed: run `apt-get install qemu-utils` on the API node"
+INSTALL_HINT = f"qemu-img is not installed: {install_advice('qemu-utils')} on the API node"
 CHUNK_BYTES = 4 << 20
 FREE_BYTES_MIN = 1 << 30
 MEMORY_BYTES = 2 << 30

@@ -10,6 +10,7 @@ import shutil
 from pathlib import Path
 
 from core.runtime.command import PATH
+from core.runtime.system_packages import install_advice
 
 PROGRAMS = {"ip": "iproute2", "nft": "nftables", "dnsmasq": "dnsmasq-base", "nsenter": "util-linux"}
 TUN = Path("/dev/net/tun")
@@ -44,7 +45,7 @@ def raise_neighbour_limits(settings: Path = NEIGHBOURS) -> str:
 def missing() -> list[str]:
     """Return a readable message for each missing prerequisite, or an empty list."""
     problems = [
-        f"{program} is not installed (Debian package {package})"
+        f"{program} is not installed: {install_advice(package)}"
         for program, package in PROGRAMS.items()
         if shutil.which(program, path=PATH) is None
     ]

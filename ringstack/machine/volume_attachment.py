@@ -23,6 +23,7 @@ from core.errors import Corrupt, Refused, Unavailable
 from core.installation import Installation
 from core.observability.log_files import open_for_append
 from core.real import make_directory, write_durably
+from core.runtime.system_packages import install_advice
 from ringstack.machine.packaged import as_root
 
 DEVICE_TIMEOUT_S = 15.0
@@ -130,9 +131,7 @@ def check_tools() -> None:
     """Raise Refused, listing the packages to install, if no device can be created."""
     missing = sorted({PACKAGES[tool] for tool in PACKAGES if shutil.which(tool) is None})
     if missing and free_nbd_device() is None:
-        raise Refused(
-            "NoTools", f"to attach a block device, first run: apt-get install {' '.join(missing)}"
-        )
+        raise Refused("NoTools", f"to attach a block device, first {install_advice(*missing)}")
 
 
 def create_device(

@@ -17,6 +17,7 @@ from core.errors import Refused
 from core.installation import Config, Installation, host_of
 from core.rpc.link import split_host
 from core.rpc.mtls import Trust
+from core.runtime.system_packages import install_advice
 from ringstack.cli.options import data_option
 
 VirtualAddress = IPv4Interface | IPv6Interface
@@ -90,7 +91,7 @@ def keepalived(data: Path, *, address: str, interface: str) -> None:
     check_node(config, virtual)
     curl = shutil.which("curl", path=SYSTEM_PATH)
     if curl is None:
-        raise Refused("NoCurl", "the health checks need curl: run `sudo apt install curl`")
+        raise Refused("NoCurl", f"the health checks need curl: {install_advice('curl')}")
     addresses = {
         member.name: _resolve(member.name, member.address, virtual)
         for member in Trust(installation.identity).membership().members
@@ -205,7 +206,7 @@ def _resolve(node: str, address: str, virtual: VirtualAddress) -> str:
 def _interfaces() -> dict[str, list[str]]:
     program = shutil.which("ip", path=SYSTEM_PATH)
     if program is None:
-        raise Refused("NoIp", "the command `ip` is missing: run `sudo apt install iproute2`")
+        raise Refused("NoIp", f"the command `ip` is missing: {install_advice('iproute2')}")
     output = subprocess.run([program, "-j", "addr"], capture_output=True, check=True).stdout
     return {
         link["ifname"]: [entry["local"] for entry in link["addr_info"]]

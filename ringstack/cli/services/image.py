@@ -32,6 +32,7 @@ from core.auth.service_token import RESERVED_DOMAIN_ID, SERVICE_PROJECT_NAME
 from core.errors import Conflict, NotFound, Refused, Unavailable, describe
 from core.http.client import Client, Reply
 from core.installation import Installation, host_of, local_url
+from core.runtime.system_packages import install_advice
 from imaged.formats.detect import CONVERTIBLE_FORMATS, detect, rejection_reason
 from imaged.formats.finding import Finding
 from imaged.simplestreams import Disk, find_disks, parse_document, product_files, root_of
@@ -383,7 +384,7 @@ class ImageClient:
         path = f"/v2/images/{image_id}/actions/boot-form"
         if not shutil.which("qemu-img"):
             console.print(
-                "qemu-img is missing: run `apt-get install qemu-utils` to create volumes "
+                f"qemu-img is missing: {install_advice('qemu-utils')} to create volumes "
                 "from this image"
             )
             return

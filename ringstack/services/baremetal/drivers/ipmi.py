@@ -8,6 +8,7 @@ from typing import Any
 
 from core.errors import NotFound, Refused, Unavailable, failure_reason
 from core.runtime.command import run
+from core.runtime.system_packages import install_advice
 from ringstack.services.baremetal.drivers.controller import Controller, invalid, without_host
 from ringstack.services.baremetal.states import POWER_OFF, POWER_ON, SOFT_POWER_OFF
 
@@ -78,7 +79,7 @@ class Ipmi(Controller):
         try:
             result = await run(*self._command, *arguments, environment=environment)
         except NotFound:
-            message = "ipmitool is not installed. Run `sudo apt-get install ipmitool`."
+            message = f"ipmitool is not installed: {install_advice('ipmitool')}."
             raise Refused("NoTool", message) from None
         if result.status:
             errors = without_host(result.errors, self._text("ipmi_address"))

@@ -27,6 +27,7 @@ from core.errors import Unavailable
 from core.runtime import command
 from core.runtime.private_users import BALANCER_USERS, private_user
 from core.runtime.socket_owner import check_listener
+from core.runtime.system_packages import install_advice
 from networkd.agent import netns
 from networkd.plan import names, values
 from ringstack.services.load_balancer.contract import DRAINING, ERROR, ONLINE, Balancer, Counters
@@ -94,7 +95,7 @@ def missing_prerequisite() -> str:
     """Return the reason why this machine cannot run HAProxy, or ""."""
     if shutil.which("haproxy", path=command.PATH):
         return ""
-    return "HAProxy is not installed (Debian package haproxy)"
+    return f"HAProxy is not installed: {install_advice('haproxy')}"
 
 
 def root_of(host_space: str) -> Path:
