@@ -120,6 +120,16 @@ def kernel_package(cache: Path, metapackage: str = "linux-image-cloud-amd64") ->
     return cached[-1]
 
 
+def unpack_kernel(package: Path, root: Path) -> str:
+    """Extract a kernel package, index its modules in `root/lib/modules`, and return its version."""
+    run("dpkg-deb", "-x", package, root)
+    if not (root / "lib").exists():  # The package is for a merged /usr.
+        (root / "lib").symlink_to("usr/lib")
+    version = next((root / "lib" / "modules").iterdir()).name
+    run("depmod", "-b", root, version)
+    return version
+
+
 def build(kernel: Path, scratch: Path) -> Path:
     """Build the disk image in a scratch directory and return its path."""
     boot_partition, data_partition = scratch / "partition", scratch / "data"
@@ -226,9 +236,7 @@ def fill_boot_partition(
     """
     scratch = partition.parent
     root, initramfs = scratch / "kernel", scratch / "initrd.gz"
-    run("dpkg-deb", "-x", kernel_deb, root)
-    version = next((root / "lib" / "modules").iterdir()).name
-    run("depmod", "-b", root, version)
+    version = unpack_kernel(kernel_deb, root)
     contents = archive([*entries, *module_entries(root, version, modules)])
     initramfs.write_bytes(gzip.compress(contents, 9, mtime=0))
     kernel = root / "boot" / f"vmlinuz-{version}"

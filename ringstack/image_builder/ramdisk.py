@@ -96,9 +96,9 @@ def ensure_ramdisk(progress: Callable[[str], None]) -> tuple[Path, Path]:
 
 def _build(package: Path, scratch: Path, progress: Callable[[str], None]) -> tuple[Path, Path]:
     progress("[2/3] Compressing the drivers")
-    run("dpkg-deb", "-x", package, scratch / "package")
-    (kernel,) = scratch.glob("package/boot/vmlinuz-*")
-    modules = _module_entries(scratch, kernel.name.removeprefix("vmlinuz-"))
+    version = image.unpack_kernel(package, scratch / "package")
+    kernel = scratch / "package" / "boot" / f"vmlinuz-{version}"
+    modules = _module_entries(scratch, version)
     progress("[3/3] Writing the initramfs")
     diskless = [
         *image.with_libraries(*DISKLESS_PROGRAMS),
@@ -125,7 +125,6 @@ def _build(package: Path, scratch: Path, progress: Callable[[str], None]) -> tup
 def _module_entries(scratch: Path, version: str) -> list[Entry]:
     """Return the selected modules with their index, and their firmware if this machine has it."""
     source, target = (scratch / name / "lib/modules" / version for name in ("package", "selected"))
-    run("depmod", "-b", scratch / "package", version)
     names: set[str] = set()
     for line in (source / "modules.dep").read_text().splitlines():
         if line.removeprefix("kernel/").startswith(MODULES):
