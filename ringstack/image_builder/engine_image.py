@@ -132,8 +132,7 @@ def _locked_cache(engine: str) -> Iterator[Path]:
     os.setgid(0)
     try:
         image.install_tools(tools)
-        if names := image.missing_packages(tools):
-            raise Refused("NoTools", f"to build the image, run: apt-get install {' '.join(names)}")
+        image.require_tools(tools)
         cache = CACHE.expanduser()
         # The layers contain setuid programs, which other users of this machine must not reach.
         cache.mkdir(mode=0o700, parents=True, exist_ok=True)

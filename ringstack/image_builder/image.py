@@ -15,6 +15,7 @@ import gzip
 import hashlib
 import lzma
 import os
+import platform
 import shutil
 import struct
 import subprocess
@@ -23,6 +24,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from core.errors import Refused, failure_reason
+from core.runtime.system_packages import has_apt, install_advice
 from ringstack.image_builder.archive import Entry, archive, directory, link, program, text
 
 HERE = Path(__file__).parent
@@ -66,18 +68,42 @@ DIRECTORIES = (
 )
 
 
+class NoDebianPackages(Refused):
+    """The refusal to build an image on a machine whose package sources are not Debian's."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "NoDebianPackages",
+            "building an image requires Debian's x86-64 packages, which this machine cannot "
+            "install: use `ringstack image import`, or build on a Debian node",
+        )
+
+
 def missing_packages(packages: Mapping[str, str] = PACKAGES) -> list[str]:
     """Return the missing Debian packages that the build needs."""
     return sorted({package for path, package in packages.items() if not Path(path).exists()})
 
 
 def install_tools(packages: Mapping[str, str] = PACKAGES) -> None:
-    """Install missing build packages if running as root on Debian, or raise Refused."""
+    """Install missing build packages if running as root with APT, or raise Refused."""
     if not (package_names := missing_packages(packages)):
         return
-    if os.geteuid() == 0 and shutil.which("apt-get"):
+    if os.geteuid() == 0 and _can_install_tools():
         run("apt-get", "update", "-qq")
         run("apt-get", "install", "-y", "-qq", "--no-install-recommends", *package_names)
+
+
+def _can_install_tools() -> bool:
+    # Images contain this machine's programs.
+    return has_apt() and platform.machine() == "x86_64"
+
+
+def require_tools(packages: Mapping[str, str] = PACKAGES) -> None:
+    """Raise Refused, with the remedy, unless the build packages are installed."""
+    if not _can_install_tools():
+        raise NoDebianPackages
+    if package_names := missing_packages(packages):
+        raise Refused("NoTools", f"to build the image, {install_advice(*package_names)}")
 
 
 def ensure_image() -> Path:
@@ -85,11 +111,9 @@ def ensure_image() -> Path:
 
     Raises:
         Refused: Build tools are missing. The message lists the packages to install.
+        NoDebianPackages: This machine cannot build images.
     """
-    if package_names := missing_packages():
-        raise Refused(
-            "NoTools", f"to build the guest image, run: apt-get install {' '.join(package_names)}"
-        )
+    require_tools()
     cache = CACHE.expanduser()
     cache.mkdir(parents=True, exist_ok=True)
     kernel = kernel_package(cache)
@@ -108,10 +132,13 @@ def kernel_package(cache: Path, metapackage: str = "linux-image-cloud-amd64") ->
 
     Raises:
         Refused: The package lists are empty or apt failed.
+        NoDebianPackages: The package lists lack the metapackage.
     """
-    depends = run("apt-cache", "depends", metapackage)
+    depends = run("apt-cache", "depends", metapackage, check=False)
     names = [line.split()[1] for line in depends.splitlines() if "Depends:" in line]
     if not names:
+        if run("apt-get", "indextargets", "Created-By: Packages").strip():
+            raise NoDebianPackages
         raise Refused("NoKernel", "Debian's package lists are empty: apt-get update")
     cached = sorted(cache.glob(f"{names[0]}_*.deb"))
     if not cached:

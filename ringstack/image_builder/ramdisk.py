@@ -15,7 +15,6 @@ import tempfile
 from collections.abc import Callable, Iterable
 from pathlib import Path, PurePath
 
-from core.errors import Refused
 from ringstack.image_builder import image
 from ringstack.image_builder.archive import Entry, archive, directory, link, program
 from ringstack.image_builder.image import HERE, run
@@ -73,8 +72,7 @@ def ensure_ramdisk(progress: Callable[[str], None]) -> tuple[Path, Path]:
     if names := image.missing_packages(TOOLS):
         progress(f"Installing {', '.join(names)}")
         image.install_tools(TOOLS)
-    if names := image.missing_packages(TOOLS):
-        raise Refused("NoTools", f"to build the ramdisk, run: apt-get install {' '.join(names)}")
+    image.require_tools(TOOLS)
     cache = image.CACHE.expanduser()
     cache.mkdir(parents=True, exist_ok=True)
     progress("[1/3] Checking Debian's kernel package (70 MB, downloaded once)")

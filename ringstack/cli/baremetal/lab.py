@@ -26,7 +26,7 @@ from ringstack.cli.api_client import Body, OpenStack
 from ringstack.cli.baremetal import lab_resources
 from ringstack.cli.baremetal.ramdisk import publish_ramdisk
 from ringstack.cli.options import data_option, json_option
-from ringstack.image_builder.image import install_tools
+from ringstack.image_builder.image import install_tools, require_tools
 from ringstack.machine import packaged
 from ringstack.machine.compute_prerequisites import missing_reason
 from ringstack.machine.privileges import RootRequired
@@ -38,7 +38,7 @@ PACKAGES = {  # Required files and the Debian packages that provide them.
     "/usr/share/python-wheels": "python3-venv",
     "/usr/bin/ipmitool": "ipmitool",
     "/usr/lib/ipxe/ipxe.iso": "ipxe",
-    "/usr/lib/ipxe/qemu/efi-e1000e.rom": "ipxe-qemu",
+    "/usr/share/qemu/efi-e1000e.rom": "ipxe-qemu",
     OVMF.code: "ovmf",
 }
 COLUMNS = ("name", "driver", "firmware", "hardware", "power", "controller", "state", "address")
@@ -132,6 +132,7 @@ def start(
     _report("[1/4] Installing the controller emulators")
     with packaged.as_root():
         install_tools(PACKAGES)
+        require_tools(PACKAGES)
         emulators.install(_report)
     _report("[2/4] Building and publishing the deploy ramdisk")
     publish_ramdisk(installation, Console(stderr=True, highlight=False, markup=False))

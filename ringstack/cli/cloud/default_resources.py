@@ -170,7 +170,10 @@ async def ensure_image(installation: Installation, cloud: OpenStack) -> list[str
     if await cloud.find_default("/image/v2/images", "images", IMAGE) is not None:
         return []
     guest_image.install_tools()
-    path = await asyncio.to_thread(guest_image.ensure_image)
+    try:
+        path = await asyncio.to_thread(guest_image.ensure_image)
+    except guest_image.NoDebianPackages as error:  # A retry cannot succeed, so seeding continues.
+        return [f"no image {IMAGE} ({error.message})"]
     attributes = {
         "name": IMAGE,
         "disk_format": "raw",
