@@ -262,7 +262,10 @@ class LibvirtHypervisor:
 
         def call() -> None:
             if domain.firmware == UEFI and not Path(self._host_settings.uefi.code).exists():
-                text = f"this host has no UEFI firmware for guests: {install_advice('ovmf')}"
+                text = (
+                    f"this host has no UEFI firmware for guests: {install_advice('ovmf')}, "
+                    "and restart the node"
+                )
                 raise Refused("NoFirmware", text)
             for other_id in set(self._server_ids()) - {domain.server_id}:
                 if guest_user(other_id) == guest_user(domain.server_id):

@@ -28,6 +28,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from urllib.parse import quote
 
+from computed.agent.system_files import QEMU_ACCOUNTS, qemu_account
 from core.errors import Unavailable
 from core.real import make_directory, write_durably
 
@@ -107,7 +108,7 @@ exec libvirtd -f /etc/libvirt/libvirtd.conf -p "$1/libvirtd.pid"
 """
 # The account only probes QEMU's capabilities. Each domain names its own user (see `domain_xml`).
 QEMU_CONF = """\
-user = "libvirt-qemu"
+user = "{account}"
 group = "+65534"
 dynamic_ownership = 1
 remember_owner = 0
@@ -170,8 +171,9 @@ class Libvirtd:
         )
         # If a shared directory appears or is replaced, libvirtd must restart to mount it.
         inodes = [path.stat().st_ino for path in self._shared if path.is_dir()]
+        qemu_conf = QEMU_CONF.format(account=qemu_account() or QEMU_ACCOUNTS[0])
         texts = {
-            "qemu.conf": f"{QEMU_CONF}# The inodes of the shared directories: {inodes}\n",
+            "qemu.conf": f"{qemu_conf}# The inodes of the shared directories: {inodes}\n",
             "libvirtd.conf": libvirtd_conf,
             "virtlogd.conf": VIRTLOGD_CONF,
         }

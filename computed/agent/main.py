@@ -17,7 +17,7 @@ from blockd.nbd import sockets
 from blockd.nbd.fence_marks import FenceMarks
 from computed.agent import acceleration
 from computed.agent.api_client import ComputeApiClient
-from computed.agent.domain_xml import HostSettings
+from computed.agent.domain_xml import OVMF, HostSettings
 from computed.agent.freezer import Freezer
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
@@ -28,6 +28,7 @@ from computed.agent.nvram import NvramStore
 from computed.agent.outbox import OUTBOX_DIR
 from computed.agent.paths import HostPaths
 from computed.agent.rpc import AgentRpc, listen
+from computed.agent.system_files import uefi_firmware
 from computed.contract import Capacity
 from core.installation import Installation, has_telemetry
 from core.node_ports import LIVE_MIGRATION, node_port
@@ -104,7 +105,10 @@ async def serve(data: Path) -> None:
         acceleration.detect_accelerator(), libvirtd.start(host_uuid)
     )
     host_settings = HostSettings(
-        virt_type, str(paths.guest_dir), is_clustered=bool(config.cluster_listen)
+        virt_type,
+        str(paths.guest_dir),
+        uefi=uefi_firmware() or OVMF,
+        is_clustered=bool(config.cluster_listen),
     )
     trust = Trust(installation.identity)
     member = trust.membership().member(config.node) if config.cluster_listen else None

@@ -19,12 +19,13 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from computed.agent.domain_xml import OVMF
-from computed.agent.libvirt_loader import DEBIAN_PACKAGES_DIR
+from computed.agent.libvirt_loader import PACKAGE, system_directory
 from core.errors import Unavailable
+from core.runtime.system_packages import install_advice
 from ringstack.machine.compute_prerequisites import run_with_progress
 
 CACHE = Path("/var/cache/ringstack")
-DEBIAN_PYTHON = "/usr/bin/python3"  # Debian's libvirt binding is built for this interpreter.
+SYSTEM_PYTHON = "/usr/bin/python3"  # The system's libvirt binding is built for this interpreter.
 # The complete list. virtualbmc's daemon is not used, so its other dependencies are omitted.
 REQUIREMENTS = """
     bcrypt==5.1.0 blinker==1.9.0 certifi==2026.10.19.post1 cffi==2.1.1 charset-normalizer==3.5.3
@@ -65,17 +66,19 @@ def install(report: Callable[[str], None]) -> None:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if stamp.exists():
             return
+        if (binding := system_directory()) is None:
+            raise Unavailable("NoLibvirt", f"the emulators need libvirt: {install_advice(PACKAGE)}")
         shutil.rmtree(ENVIRONMENT, ignore_errors=True)
         pip = [f"{ENVIRONMENT}/bin/pip", "install", "--no-deps", "--only-binary=:all:"]
         try:
-            run_with_progress([DEBIAN_PYTHON, "-m", "venv", str(ENVIRONMENT)], report)
+            run_with_progress([SYSTEM_PYTHON, "-m", "venv", str(ENVIRONMENT)], report)
             run_with_progress([*pip, *REQUIREMENTS.split()], report)
         except subprocess.CalledProcessError as error:
             output = error.stderr.strip() or error.output.decode(errors="replace").strip()
             text = f"could not install sushy-tools and virtualbmc: {output[-400:]}"
             raise Unavailable("NoEmulators", text) from error
         packages = next(ENVIRONMENT.glob("lib/python*/site-packages"))
-        for module in DEBIAN_PACKAGES_DIR.glob("libvirt*.*"):
+        for module in binding.glob("libvirt*.*"):
             (packages / module.name).symlink_to(module)
         stamp.touch()
 

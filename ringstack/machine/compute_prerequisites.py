@@ -1,13 +1,14 @@
 """Detection and installation of the prerequisites for guests and their networks.
 
-`python -m ringstack.machine.compute_prerequisites` installs them on Debian and must run as root.
-`make setup` calls it.
+`python -m ringstack.machine.compute_prerequisites` installs them with APT and must run as root.
+`make setup` calls it. Functions import the compute and network services late, because both are
+optional.
 """
 
 from __future__ import annotations
 
 import os
-import pwd
+import platform
 import re
 import shlex
 import shutil
@@ -18,8 +19,9 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from core.errors import RingstackError
+from core.errors import RingstackError, Unavailable
 from core.installation import AGENTS_SUFFIX, Installation
+from core.runtime.system_packages import has_apt, install_advice
 from ringstack.machine.privileges import find_system_tools
 
 INSTALLED_COMMAND = Path("/usr/local/bin/ringstack")  # Created by `make install`.
@@ -42,42 +44,44 @@ TOOLS = {
     "mkfs.vfat": "dosfstools",
     "mkfs.xfs": "xfsprogs",
 }
-FILES = {
-    Path("/usr/lib/x86_64-linux-gnu/libvirt/connection-driver/libvirt_driver_qemu.so"): (
-        "libvirt-daemon-driver-qemu"
-    ),
-    Path("/usr/lib/python3/dist-packages/libvirt.py"): "python3-libvirt",
-}
 # Derived from the socket path limit in unix(7).
 DATA_BYTES_MAX = 107 - len("/compute/sock/libvirt-admin-sock")
 # The path that computed/console_proxy.py reads.
 NOVNC = Path("/usr/local/share/ringstack/novnc")
 PROGRESS_S = 5.0
 URL = re.compile(r"[a-z+]+://\S*")  # The address of a private mirror may hold a password.
-ACCOUNT = "libvirt-qemu"  # libvirt probes QEMU's capabilities under this account.
+# Debian 12 creates this account only with the package of the system's own libvirt service.
+ADD_ACCOUNT = "useradd -r -M -d /var/lib/libvirt -s /usr/sbin/nologin libvirt-qemu"
 
 
 def missing_packages() -> list[str]:
-    """Return the required Debian packages that are missing."""
-    from networkd.agent import prerequisites  # Imported here, because the service is optional.
+    """Return the Debian names of the required packages that are missing."""
+    from computed.agent import libvirt_loader, system_files
+    from networkd.agent import prerequisites
 
     packages = {**PACKAGES, **prerequisites.PROGRAMS}
-    programs = {packages[name] for name in packages if shutil.which(name) is None}
-    return sorted(programs | {FILES[path] for path in FILES if not path.exists()})
+    missing = {packages[name] for name in packages if shutil.which(name) is None}
+    if not system_files.has_qemu_driver():
+        missing.add("libvirt-daemon-driver-qemu")
+    if not libvirt_loader.is_installed():
+        missing.add(libvirt_loader.PACKAGE)
+    return sorted(missing)
 
 
 def missing_tool_packages() -> list[str]:
     """Return the Debian packages of missing optional tools. Guests can run without these tools."""
-    from computed.agent.domain_xml import OVMF  # Imported here, because the service is optional.
+    from computed.agent.system_files import uefi_firmware
 
     programs = {TOOLS[name] for name in TOOLS if shutil.which(name) is None}
     # The firmware is for images that require UEFI.
-    return sorted(programs if Path(OVMF.code).exists() else {*programs, "ovmf"})
+    return sorted(programs if uefi_firmware() else {*programs, "ovmf"})
 
 
 def has_account() -> bool:
     """Return True if the account that libvirt's QEMU driver needs exists."""
-    return any(entry.pw_name == ACCOUNT for entry in pwd.getpwall())
+    from computed.agent.system_files import qemu_account
+
+    return qemu_account() is not None
 
 
 def has_novnc() -> bool:
@@ -106,6 +110,8 @@ def missing_reason(data: Path | None = None) -> str:
     If `data` is given, the length of that data directory's path is also checked. Root is not
     required if that cloud has separately supervised agents.
     """
+    if reason := _architecture_problem():
+        return reason
     if data is not None and (agents := Installation(data).separate_agents()):
         data = agents.data
     is_separate = data is not None and data.name.endswith(AGENTS_SUFFIX)
@@ -118,11 +124,28 @@ def missing_reason(data: Path | None = None) -> str:
             f"the --data path is longer than {DATA_BYTES_MAX} bytes, which is too long for "
             "guest sockets"
         )
-    if is_separate:
-        packages = " ".join(missing_packages())
-        return packages and f"run `sudo apt-get install --no-install-recommends {packages}`"
-    if not is_complete():
-        return "run `make setup` to install the required packages"
+    return _software_problem(needs_novnc=not is_separate)
+
+
+def _architecture_problem() -> str:
+    machine = platform.machine()
+    return "" if machine == "x86_64" else f"servers require an x86-64 processor, not {machine}"
+
+
+def _software_problem(*, needs_novnc: bool) -> str:
+    from computed.agent import libvirt_loader
+
+    packages = missing_packages()
+    if needs_novnc and not has_novnc():
+        packages.append("novnc")
+    if packages:
+        return install_advice(*packages, *missing_tool_packages())
+    if not has_account():
+        return f"libvirt's account does not exist: run `sudo {ADD_ACCOUNT}`"
+    try:
+        libvirt_loader.check()
+    except Unavailable as error:
+        return error.message
     return ""
 
 
@@ -140,17 +163,14 @@ def install(report: Callable[[str], None] = lambda _: None) -> None:
 
     missing = {*missing_packages(), *missing_tool_packages(), *missing_for_image()}
     if package_names := sorted(missing - {HAPROXY}):
-        report("[1/3] Updating Debian's package lists")
+        report("[1/3] Updating the package lists")
         run_with_progress(["apt-get", "update"], report)
-        report(f"[2/3] Installing {len(package_names)} Debian packages and their dependencies")
+        report(f"[2/3] Installing {len(package_names)} packages and their dependencies")
         command = ["apt-get", "install", "-y", "--no-install-recommends", *package_names]
         run_with_progress(command, report)
     report("[3/3] Installing noVNC and the account for libvirt")
     if not has_account():
-        account = ["--system", "--no-create-home", "--home-dir", "/var/lib/libvirt"]
-        shell = ["--shell", "/usr/sbin/nologin"]
-        command = ["useradd", *account, *shell, ACCOUNT]
-        subprocess.run(command, check=True, capture_output=True, text=True)
+        subprocess.run(ADD_ACCOUNT.split(), check=True, capture_output=True, text=True)
     if not has_novnc():
         install_novnc()
     if HAPROXY in missing:  # This installer keeps Debian's own HAProxy service from starting.
@@ -207,17 +227,16 @@ def main() -> None:
     A failure is not fatal, because the other services work without these packages.
     """
     find_system_tools()
+    if _architecture_problem() or not has_apt():
+        if reason := _architecture_problem() or _software_problem(needs_novnc=True):
+            sys.stdout.write(f"no servers on this machine: {reason}\n")
+        return
     if os.geteuid() != 0:
         setup_hint = (
             "" if is_complete() and not missing_tool_packages() else "`sudo make setup`, and "
         )
         sys.stdout.write(
             f"servers and networks need {setup_hint}`sudo make up` or `{sudo_command()} up`\n"
-        )
-        return
-    if shutil.which("apt-get") is None:
-        sys.stdout.write(
-            "servers are unavailable on this machine: package installation supports only Debian\n"
         )
         return
     if not is_complete() or missing_tool_packages():

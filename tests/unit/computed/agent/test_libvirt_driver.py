@@ -17,9 +17,7 @@ from computed.contract import Capacity
 from core.errors import NotFound, Unavailable
 from core.real import RealEnv
 
-needs_libvirt = pytest.mark.skipif(
-    not (libvirt_loader.DEBIAN_PACKAGES_DIR / "libvirt.py").exists(), reason=libvirt_loader.PACKAGE
-)
+needs_libvirt = pytest.mark.skipif(not libvirt_loader.is_installed(), reason=libvirt_loader.PACKAGE)
 CAPACITY = Capacity(1, 1024, 1, "QEMU", 0, "h1")
 
 
