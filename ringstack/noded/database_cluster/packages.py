@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import os
+import re
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
@@ -12,8 +13,10 @@ from pathlib import Path
 
 from core.errors import Refused, Unavailable, failure_reason
 from core.runtime.command import PATH
+from core.runtime.system_packages import has_apt, install_advice
 
-POSTGRESQL_ROOT = Path("/usr/lib/postgresql")
+SYSTEM_PREFIX = Path("/usr")
+VERSIONED_POSTGRESQL = ("lib/postgresql/*/bin/initdb", "pgsql-*/bin/initdb")
 POSTGRESQL_VERSION_MIN = 15
 # Debian 12 has Patroni 3, which lacks quorum commit.
 PATRONI_VERSION = "4.1.5"
@@ -40,16 +43,29 @@ def find_program(name: str) -> str | None:
     return shutil.which(name, path=PATH)
 
 
+def _postgresql_directories() -> dict[int, Path]:
+    """Return the program directory of each installed major version."""
+    directories = {
+        int(version): path.parent
+        for pattern in VERSIONED_POSTGRESQL
+        for path in SYSTEM_PREFIX.glob(pattern)
+        if (version := path.parents[1].name.removeprefix("pgsql-")).isdecimal()
+    }
+    if not directories and (initdb := find_program("initdb")):
+        with contextlib.suppress(Unavailable):
+            if match := re.search(r"\d+", _run(initdb, "--version")):
+                directories[int(match[0])] = Path(initdb).resolve().parent
+    return directories
+
+
 def postgresql_programs(version: int) -> Path:
-    """Return the directory of the programs of a major version."""
-    return POSTGRESQL_ROOT / str(version) / "bin"
+    """Return the program directory of a major version. It exists only if that is installed."""
+    return _postgresql_directories().get(version, SYSTEM_PREFIX / f"lib/postgresql/{version}/bin")
 
 
 def postgresql_versions() -> list[int]:
     """Return the supported major versions whose server is installed, in ascending order."""
-    names = (path.parents[1].name for path in POSTGRESQL_ROOT.glob("*/bin/initdb"))
-    versions = (int(name) for name in names if name.isdecimal())
-    return sorted(version for version in versions if version >= POSTGRESQL_VERSION_MIN)
+    return sorted(major for major in _postgresql_directories() if major >= POSTGRESQL_VERSION_MIN)
 
 
 def missing_packages(*, is_controller: bool) -> list[str]:
@@ -69,20 +85,20 @@ def install(report: Report, *, is_controller: bool) -> None:
     """Install the missing packages. The services of new Debian packages do not start.
 
     Raises:
-        Refused: This process is not root, or the system has no APT.
+        Refused: This process is not root, or a system without APT lacks packages.
         Unavailable: A command failed.
     """
     if not missing_packages(is_controller=is_controller):
         return
     if os.geteuid():
         raise Refused("NotRoot", "only root can install packages: run `sudo ringstack ha install`")
-    if not find_program("apt-get"):
-        raise Refused("NoApt", "cannot install the packages, because this system has no apt-get")
     with _installation_lock():  # Several nodes can share a machine.
         missing = missing_packages(is_controller=is_controller)
         debian = [name for name in missing if name != "patroni"]
         if "patroni" in missing and not _has_venv_module():
             debian.append("python3-venv")
+        if debian and not has_apt():
+            raise Refused("NoApt", f"packages are missing: {install_advice(*debian)}, then retry")
         if debian:
             report(f"installing {', '.join(debian)}")
             _install_debian(debian)
@@ -138,7 +154,7 @@ def _install_debian(packages: list[str]) -> None:
             _run("invoke-rc.d", service, "stop")
 
 
-def _run(*command: str | Path) -> None:
+def _run(*command: str | Path) -> str:
     # The environment can name a package mirror or a proxy.
     environment = os.environ | {"PATH": PATH, "DEBIAN_FRONTEND": "noninteractive"}
     environment.pop("PYTHONPATH", None)
@@ -161,3 +177,4 @@ def _run(*command: str | Path) -> None:
     if result.returncode:
         reason = failure_reason(result.returncode, result.stderr)
         raise Unavailable("InstallFailed", f"`{line}` failed: {reason}")
+    return result.stdout
