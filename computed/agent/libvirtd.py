@@ -107,6 +107,7 @@ export DBUS_SYSTEM_BUS_ADDRESS=unix:path=/dev/null
 exec libvirtd -f /etc/libvirt/libvirtd.conf -p "$1/libvirtd.pid"
 """
 # The account only probes QEMU's capabilities. Each domain names its own user (see `domain_xml`).
+# Without `max_core`, libvirt 11 tries to lift the core size limit that `START_SCRIPT` sets.
 QEMU_CONF = """\
 user = "{account}"
 group = "+65534"
@@ -117,6 +118,7 @@ cgroup_controllers = []
 namespaces = []
 stdio_handler = "logd"
 seccomp_sandbox = 1
+max_core = 0
 """
 
 
