@@ -38,7 +38,6 @@ PACKAGES = {  # Required files and the Debian packages that provide them.
     "/usr/share/python-wheels": "python3-venv",
     "/usr/bin/ipmitool": "ipmitool",
     "/usr/lib/ipxe/ipxe.iso": "ipxe",
-    "/usr/share/qemu/efi-e1000e.rom": "ipxe-qemu",
     OVMF.code: "ovmf",
 }
 COLUMNS = ("name", "driver", "firmware", "hardware", "power", "controller", "state", "address")
