@@ -361,9 +361,7 @@ class Transmission(asyncio.BufferedProtocol):
             return Error.EINVAL, "unknown command"
         allowed = ALLOWED_FLAGS[command] | FUA
         if command == Command.WRITE and self._extended:
-            allowed |= PAYLOAD_LEN
-            if not request.flags & PAYLOAD_LEN:
-                return Error.EINVAL, "a write requires a payload"
+            allowed |= PAYLOAD_LEN  # The protocol requires the flag, but QEMU omits it.
         if request.flags & ~allowed:
             return Error.EINVAL, "a flag is not valid for this command"
         if command in WRITE_COMMANDS and self._export.disk.read_only:

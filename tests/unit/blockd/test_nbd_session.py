@@ -89,6 +89,18 @@ def test_commands_work_with_compact_and_extended_headers(tmp_path: Path, extende
     on_harness(tmp_path, work)
 
 
+def test_extended_write_without_the_payload_flag_is_accepted(tmp_path: Path) -> None:
+    async def work(harness: Harness) -> None:
+        client = await harness.client(extended=True)
+        header = wire.EXTENDED_REQUEST.pack(wire.EXTENDED_REQUEST_MAGIC, 0, Command.WRITE, 7, 0, 4)
+        client.writer.write(header + b"QEMU")
+        cookie, reply = await client.receive()
+        assert (cookie, reply.error) == (7, 0)
+        assert await client.read(0, 4) == b"QEMU"
+
+    on_harness(tmp_path, work)
+
+
 def test_simple_replies_for_old_clients(tmp_path: Path) -> None:
     """A simple reply is 16 bytes, followed by the data on success."""
 
