@@ -18,6 +18,7 @@ from ringstack.machine import packaged
 from ringstack.noded.database_cluster.record import read_record
 from ringstack.noded.database_cluster.seat_files import seat_directory
 from sim.chaos.rolling_upgrade import program_at
+from tests.lifecycle import backports
 from tests.lifecycle.container import TIMEOUT_S, Container
 from tests.lifecycle.waiting import until
 from tests.support import tool_install
@@ -36,13 +37,14 @@ CACHE = Path("~/.cache/ringstack/releases").expanduser()
 
 def clone_previous_release() -> Path:
     """Return a cached clone of the previous release. This repository needs its full history."""
-    source = CACHE / PREVIOUS_RELEASE / "source"
+    source = CACHE / f"{PREVIOUS_RELEASE}-{backports.DIGEST}" / "source"
     if not source.exists():
         source.parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=source.parent) as scratch:
             clone = Path(scratch, "clone")
             tool_install.run("git", "clone", "--no-checkout", ROOT, clone)
             tool_install.run("git", "-C", clone, "checkout", PREVIOUS_RELEASE)
+            backports.apply(clone)
             clone.rename(source)
     return source
 
