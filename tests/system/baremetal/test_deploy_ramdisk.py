@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from computed.agent.domain_xml import OVMF
 from ringstack.image_builder import image as guest_image
 from ringstack.image_builder.ramdisk import ensure_ramdisk
 from ringstack.machine.privileges import find_system_tools
@@ -26,7 +27,6 @@ from tests.support.tool_install import run
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 TIMEOUT_S = 600
 MAC = "52:54:00:12:00:02"
-OVMF = Path("/usr/share/OVMF")
 CONFIG_DRIVE = b"config drive" * 1000
 SATA = "ide-hd,bus=ide.0,serial=sata-1,wwn=0x5000c50015ea71ad"
 VIRTIO = "virtio-blk-pci,serial=virtio-1"
@@ -56,8 +56,8 @@ class Machine:
         return path
 
     def use_uefi(self) -> None:
-        variables = shutil.copy(OVMF / "OVMF_VARS.fd", self.directory)
-        self.options += ["-drive", f"if=pflash,format=raw,readonly=on,file={OVMF}/OVMF_CODE.fd"]
+        variables = shutil.copy(OVMF.variables, self.directory / "OVMF_VARS.fd")
+        self.options += ["-drive", f"if=pflash,format=raw,readonly=on,file={OVMF.code}"]
         self.options += ["-drive", f"if=pflash,format=raw,file={variables}"]
 
     def run(self, task: Callable[[Inventory], str], card: str = "e1000e") -> Result:
@@ -118,7 +118,7 @@ class Machine:
 @pytest.fixture
 def machine(tmp_path: Path) -> Iterator[Machine]:
     find_system_tools()
-    tool_install.debian(lambda: set() if OVMF.exists() else {"ovmf"})
+    tool_install.debian(lambda: set() if Path(OVMF.code).exists() else {"ovmf"})
     with tool_install.install_lock():
         guest_image.install_tools()
         ensure_ramdisk(print)
