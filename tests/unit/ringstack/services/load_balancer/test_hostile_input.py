@@ -92,14 +92,19 @@ def test_statistics_with_any_bytes_are_read(
             await reader.readline()
             writer.write(data)
             writer.close()
+            answered.set()
 
+        answered = asyncio.Event()
         address, connect = f"\0{uuid.uuid4()}", asyncio.open_unix_connection
         async with await asyncio.start_unix_server(answer, address):
             with monkeypatch.context() as patch:
                 patch.setattr(asyncio, "open_unix_connection", lambda _: connect(address))
                 process = haproxy.HaProxy(RealEnv(), "host", A)
                 process.user = user
-                await process.observe()
+                try:
+                    await process.observe()
+                finally:  # asyncio leaks a connection that arrives while its server closes.
+                    await answered.wait()
                 return process.health
 
     assert asyncio.run(observe(reply)) == {"member": "ERROR"}
