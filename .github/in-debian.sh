@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Run a command on the checkout, as root in a Debian 12 container: in-debian.sh make test
+# Run a command on the checkout, as root in a Debian container: in-debian.sh make test
+# DEBIAN_RELEASE selects the release, and defaults to 12.
 # The tests create namespaces, loop devices and guests, so the container is privileged and shares /dev.
 # /tmp is a volume, because the tests mount overlays, which cannot be stored on Docker's own overlay.
 set -euo pipefail
@@ -8,7 +9,7 @@ options+=(--volume /lib/modules:/lib/modules:ro --volume "$PWD:/src" --workdir /
 if micromamba="$(command -v micromamba)"; then
     options+=(--volume "$micromamba:/usr/local/bin/micromamba:ro")
 fi
-exec docker run "${options[@]}" debian:12 bash -ec '
+exec docker run "${options[@]}" "debian:${DEBIAN_RELEASE:-12}" bash -ec '
     chmod 1777 /tmp
     apt-get update -qq
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq \

@@ -16,6 +16,12 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        debian: [12, 13]
+    env:
+      DEBIAN_RELEASE: ${{ matrix.debian }}
     steps:
       - uses: actions/checkout@v5
         with:
