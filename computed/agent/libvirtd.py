@@ -28,6 +28,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from urllib.parse import quote
 
+from computed.agent.system_files import QEMU_ACCOUNTS, qemu_account
 from core.errors import Unavailable
 from core.real import make_directory, write_durably
 
@@ -106,8 +107,9 @@ export DBUS_SYSTEM_BUS_ADDRESS=unix:path=/dev/null
 exec libvirtd -f /etc/libvirt/libvirtd.conf -p "$1/libvirtd.pid"
 """
 # The account only probes QEMU's capabilities. Each domain names its own user (see `domain_xml`).
+# Without `max_core`, libvirt 11 tries to lift the core size limit that `START_SCRIPT` sets.
 QEMU_CONF = """\
-user = "libvirt-qemu"
+user = "{account}"
 group = "+65534"
 dynamic_ownership = 1
 remember_owner = 0
@@ -116,6 +118,7 @@ cgroup_controllers = []
 namespaces = []
 stdio_handler = "logd"
 seccomp_sandbox = 1
+max_core = 0
 """
 
 
@@ -170,8 +173,9 @@ class Libvirtd:
         )
         # If a shared directory appears or is replaced, libvirtd must restart to mount it.
         inodes = [path.stat().st_ino for path in self._shared if path.is_dir()]
+        qemu_conf = QEMU_CONF.format(account=qemu_account() or QEMU_ACCOUNTS[0])
         texts = {
-            "qemu.conf": f"{QEMU_CONF}# The inodes of the shared directories: {inodes}\n",
+            "qemu.conf": f"{qemu_conf}# The inodes of the shared directories: {inodes}\n",
             "libvirtd.conf": libvirtd_conf,
             "virtlogd.conf": VIRTLOGD_CONF,
         }
