@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from core.errors import Refused
 from ring.policy import Policy
+from store.blob.vandermonde import VandermondeCode
 
 ISA_L = "isa_l_rs_cauchy"
 ZFEC = "zfec"
@@ -86,10 +87,13 @@ class ZfecCodec:
     """zfec: systematic Reed-Solomon, the stripe zero-padded to k equal shares."""
 
     def __init__(self, data: int, parity: int) -> None:
-        import zfec
+        try:
+            import zfec
 
-        self._encoder: Any = zfec.Encoder(data, data + parity)
-        self._decoder: Any = zfec.Decoder(data, data + parity)
+            self._encoder: Any = zfec.Encoder(data, data + parity)
+            self._decoder: Any = zfec.Decoder(data, data + parity)
+        except ModuleNotFoundError:
+            self._encoder = self._decoder = VandermondeCode(data, data + parity)
         self._data = data
 
     def encode(self, stripe: bytes) -> list[bytes]:
