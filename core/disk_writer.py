@@ -73,6 +73,8 @@ def _write_some(fd: int, buffers: Sequence[Buffer], offset: int, *, large: bool)
     if large and _Streaming.flag:
         try:
             return os.pwritev(fd, buffers, offset, _Streaming.flag)
+        except NotImplementedError:  # This build of Python lacks pwritev2(2).
+            _Streaming.flag = 0
         except OSError as error:
             if error.errno not in {errno.EOPNOTSUPP, errno.EINVAL}:
                 raise

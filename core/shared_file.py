@@ -10,8 +10,8 @@ import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 from core.fault_injection import FAULTS
+from core.syscalls import read_nowait
 
-NOWAIT = getattr(os, "RWF_NOWAIT", 0)
 LOADS_MAX = 8
 
 
@@ -24,7 +24,7 @@ def fill_cached(fd: int, path: str, offset: int, target: bytearray | memoryview)
     if FAULTS is not None and FAULTS.disk(path) is not None:
         return False
     try:
-        return os.preadv(fd, (target,), offset, NOWAIT) == len(target)
+        return read_nowait(fd, target, offset) == len(target)
     except BlockingIOError:
         return False
     except OSError as error:

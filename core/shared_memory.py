@@ -17,6 +17,8 @@ import sys
 import weakref
 from pathlib import Path
 
+from core import syscalls
+
 PREFIX = "ringstack-"
 WORD_BYTES = 8
 # A `struct flock` for the whole file, and the first field of the reply if no process locks it.
@@ -32,11 +34,13 @@ class RealSharedMemory:
 
     def __init__(self, size: int, token: str) -> None:
         """Allocate `size` bytes, or raise OSError."""
-        flags = os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING
-        self._fd = os.memfd_create(PREFIX + token, flags)
+        flags = syscalls.MFD_CLOEXEC | syscalls.MFD_ALLOW_SEALING
+        self._fd = syscalls.memfd_create(PREFIX + token, flags)
         try:
             os.ftruncate(self._fd, size)
-            fcntl.fcntl(self._fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL)
+            fcntl.fcntl(
+                self._fd, syscalls.F_ADD_SEALS, syscalls.F_SEAL_SHRINK | syscalls.F_SEAL_SEAL
+            )
             self._map = mmap.mmap(self._fd, size)
         except OSError:
             os.close(self._fd)
@@ -104,7 +108,7 @@ class RealCounterView:
         weakref.finalize(self, os.close, fd)
 
     def is_owner_alive(self) -> bool:
-        return fcntl.fcntl(self._fd, fcntl.F_OFD_GETLK, _LOCK_QUERY)[:2] != _UNLOCKED
+        return fcntl.fcntl(self._fd, syscalls.F_OFD_GETLK, _LOCK_QUERY)[:2] != _UNLOCKED
 
 
 def open_counters(handle: str) -> RealCounterView | None:
@@ -138,7 +142,7 @@ def _map(handle: str) -> tuple[int, memoryview] | None:
         target = Path(f"/proc/self/fd/{fd}").readlink()
         if (
             target == Path(f"/memfd:{PREFIX}{token} (deleted)")
-            and fcntl.fcntl(fd, fcntl.F_GET_SEALS) & fcntl.F_SEAL_SHRINK
+            and fcntl.fcntl(fd, syscalls.F_GET_SEALS) & syscalls.F_SEAL_SHRINK
         ):
             return fd, memoryview(mmap.mmap(fd, 0, prot=mmap.PROT_READ))
     os.close(fd)

@@ -12,7 +12,6 @@ import ctypes
 import ssl
 import sys
 from collections.abc import Callable
-from pathlib import Path
 
 IDENTITY_BYTES_MAX = 128
 CIPHERS = "ECDHE-PSK-CHACHA20-POLY1305:ECDHE-PSK-AES256-CBC-SHA384:ECDHE-PSK-AES128-CBC-SHA256"
@@ -122,7 +121,9 @@ def _load_openssl() -> ctypes.CDLL:
     """Load the OpenSSL library that Python's `ssl` module uses."""
     import _ssl
 
-    library = ctypes.CDLL(str(Path(_ssl.__file__)))
+    library = ctypes.CDLL(getattr(_ssl, "__file__", None))
+    if not hasattr(library, "SSL_CTX_set_psk_server_callback"):
+        raise OSError("remote volume access needs Python 3.13, or a Python with a shared OpenSSL")
     library.SSL_CTX_set_psk_server_callback.argtypes = [ctypes.c_void_p, _CALLBACK]
     library.SSL_CTX_set_psk_server_callback.restype = None
     library.SSL_CTX_set_psk_client_callback.argtypes = [ctypes.c_void_p, _CLIENT_CALLBACK]

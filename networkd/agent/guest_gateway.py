@@ -19,6 +19,7 @@ from functools import partial
 
 import msgspec
 
+from core import syscalls
 from core.errors import Refused, Unavailable
 from core.http.message import with_retry_after
 from core.http.server import HttpServer, Request, Response
@@ -86,7 +87,9 @@ class GuestGateway:
         pems = msgspec.json.decode(reply.body, type=dict[str, str])
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.options |= ssl.OP_NO_RENEGOTIATION
-        with os.fdopen(os.memfd_create("gateway"), "w") as file:  # The key stays off the disk.
+        with os.fdopen(
+            syscalls.memfd_create("gateway"), "w"
+        ) as file:  # The key stays off the disk.
             file.write(pems["key"] + pems["certificate"])
             file.flush()
             context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

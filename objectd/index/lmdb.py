@@ -24,6 +24,7 @@ import mmap
 import os
 import shutil
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +36,7 @@ from core.real import make_directory, page_cache_id, write_durably
 from objectd.index.interface import BAD_ROW, FORMAT
 
 MAP_BYTES = 1 << 38  # Reserves address space only.
+SMALL_MAP_BYTES = 1 << 34
 CLEAN = "clean"
 STARTS = "starts"  # Counts consecutive opens by processes that died soon afterwards.
 STARTS_MAX = 3
@@ -74,15 +76,12 @@ class LmdbIndex:
         self._open()
 
     def _open(self) -> None:
-        self._env: Any = lmdb.open(
-            str(self._path),
-            map_size=MAP_BYTES,
-            sync=False,
-            metasync=False,
-            lock=False,
-            readahead=False,
-            max_dbs=0,
-        )
+        options = {"sync": False, "metasync": False, "lock": False, "readahead": False}
+        open_map = partial(lmdb.open, str(self._path), max_dbs=0, **options)
+        try:
+            self._env: Any = open_map(map_size=MAP_BYTES)
+        except lmdb.MemoryError:  # Emulators and some Arm kernels have a small address space.
+            self._env = open_map(map_size=SMALL_MAP_BYTES)
         self._txn: Any = self._env.begin(write=True)
         self._record_change_time()
 

@@ -14,7 +14,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from pathlib import Path
 
-from core import node_ports
+from core import node_ports, syscalls
 from core.errors import RingstackError, Unavailable, describe
 from core.installation import Installation
 from core.node_ports import node_port
@@ -103,7 +103,10 @@ class HaProxy(Program):
             layout.host_of(each.address) for each in controllers
         )
         # Anonymous files need no directory that the unprivileged user can enter.
-        descriptors = authority, settings = os.memfd_create("ca"), os.memfd_create("settings")
+        descriptors = authority, settings = (
+            syscalls.memfd_create("ca"),
+            syscalls.memfd_create("settings"),
+        )
         try:
             os.write(authority, record.cluster.authorities[layout.MEMBER].encode())
             text = configuration.haproxy_settings(
