@@ -6,6 +6,11 @@ acknowledged changes are in the database, and other processes verify tokens with
 
 from __future__ import annotations
 
+import gc
+
+if __name__ == "__main__":
+    gc.set_threshold(100_000)  # Otherwise, collections take a quarter of the import time.
+
 import asyncio
 import socket
 from collections import Counter
@@ -43,6 +48,7 @@ from core.runtime import daemon
 from core.service.context import ServiceContext
 from core.sql.connection import DATABASE_AWAY
 from core.sql.database import Database
+from core.sql.sqlite import Connect, SqliteConnection
 from ringstack.apid import database_watch, missed_deletions
 from ringstack.apid.check.messages import REQUIRED_SERVICE
 from ringstack.apid.control_plane import compose
@@ -50,7 +56,6 @@ from ringstack.apid.job_metrics import JobMetrics
 from ringstack.apid.peers import Peers
 from ringstack.apid.schema_gate import wait_for_schemas, wait_if_database_is_lost
 from ringstack.apid.services import enabled_services
-from ringstack.dashboard.app import Console
 from ringstack.dashboard.login_links import LoginLinks
 from ringstack.dashboard.request_context import PREFIX as CONSOLE
 from ringstack.dashboard.request_context import Apis, ConsoleContext
@@ -79,7 +84,7 @@ class Mounts:
         public_url = context.config.public_url
         self._public = urlsplit(public_url) if public_url else None
         # Set later, because the console calls the mounted APIs.
-        self.console: Console | None = None
+        self.console: Handler | None = None
         self.node_problem: Callable[[], str] = str  # Returns a reason to fail the health check.
         self._context = context
         self._apps = apps
@@ -104,7 +109,7 @@ class Mounts:
     def _find(self, path: str) -> tuple[str, Handler]:
         """Return the metrics name and the handler for a path."""
         if self.console is not None and _has_prefix(path, CONSOLE):
-            return CONSOLE[1:], self.console.handle
+            return CONSOLE[1:], self.console
         for prefix, handler in self._context.handlers.items():
             if _has_prefix(path, prefix):
                 return prefix[1:], handler
@@ -165,11 +170,19 @@ def provide_cluster_nodes(context: ServiceContext) -> None:
     context.provide(ClusterNodes, nodes)
 
 
-def open_console(env: Env, config: Config, apis: Apis, tickets: LoginLinks) -> Console:
-    """Build the web console. `apis` handles its requests to any of the APIs."""
+def open_console(env: Env, config: Config, apis: Apis, tickets: LoginLinks) -> Handler:
+    """Return the handler of the web console. `apis` handles its requests to any of the APIs."""
     objects = Client(local_url(config, config.object_port))
     location = config.public_object_url, config.object_port, config.region
-    return Console(ConsoleContext(env, apis, objects, *location, tickets, Counter()))
+    context = ConsoleContext(env, apis, objects, *location, tickets, Counter())
+
+    async def handle(request: Request) -> Response:
+        # Many clouds never serve a page, so the pages cost them neither start-up time nor memory.
+        from ringstack.dashboard.app import Console
+
+        return await Console(context).handle(request)
+
+    return handle
 
 
 def local_handler(context: ServiceContext, apis: Handler) -> Handler:
@@ -209,12 +222,15 @@ async def open_services(context: ServiceContext, listener: socket.socket | None)
 
 
 async def start(
-    installation: Installation, env: Env, listener: socket.socket | None
+    installation: Installation,
+    env: Env,
+    listener: socket.socket | None,
+    sqlite: Connect = SqliteConnection,
 ) -> tuple[ServiceContext, list[App]]:
     """Open the services, and start again from the beginning if a database server fails midway."""
     config, secrets = installation.config(), installation.secrets()
     while True:
-        database = Database(database_url(installation, config))
+        database = Database(database_url(installation, config), connect=sqlite)
         context = ServiceContext(env, database, installation, config, secrets)
         try:
             return context, await open_services(context, listener)
@@ -227,12 +243,12 @@ async def start(
         await asyncio.sleep(database_watch.RECONNECT_S)
 
 
-async def serve(data: Path) -> None:
+async def serve(data: Path, sqlite: Connect = SqliteConnection) -> None:
     """Serve until the process receives a stop signal."""
     installation, env = Installation(data), RealEnv(WORKERS)
     fair_scheduler.enable(env.cpu_s)
     listener = daemon.inherited_listener()
-    context, apps = await start(installation, env, listener)
+    context, apps = await start(installation, env, listener, sqlite)
     database, config, secrets = context.database, context.config, context.secrets
     job_metrics = JobMetrics(context)
     metrics, access = Metrics(job_metrics.collect), AccessLog()

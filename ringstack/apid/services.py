@@ -143,6 +143,8 @@ CLUSTER_STATE = ServiceEntry(
 )
 SCHEMA_OWNERS = tuple(entry for entry in (*SERVICES, CLUSTER_STATE) if entry.version_table)
 OPTIONAL = tuple(entry.name for entry in SERVICES if entry.optional)
+# The services that the storage profile disables. The console's storage pages need `operate`.
+NOT_FOR_STORAGE = tuple(name for name in OPTIONAL if name != "operate")
 COMPUTE = "compute"  # Not a service: `--without compute` disables the guests of one machine.
 
 

@@ -28,6 +28,7 @@ from ringstack.supervisor import hang_detection
 log = logging.getLogger("ringstack.supervisor")
 
 READY_TIMEOUT_S = 60.0
+BUSY_START_FACTOR = 5
 STOP_TIMEOUT_S = 15.0
 RESTART_WAIT_S = 10.0
 LAB_DIRECTORY = "lab"  # The files of `ringstack baremetal lab`, in the data directory.
@@ -66,6 +67,7 @@ class DaemonSpec(NamedTuple):
         database: The database URL, if the daemon must restart when the URL changes.
         on_demand: If True, the supervisor holds the daemon's Unix socket, and starts the daemon at
             the first connection. Until then, the daemon is not listed in the state file.
+        starts_early: If True, the daemon loads its code while those of a lower order start.
     """
 
     name: str
@@ -84,6 +86,7 @@ class DaemonSpec(NamedTuple):
     stop_timeout_s: float = 0.0
     database: str = ""
     on_demand: bool = False
+    starts_early: bool = False
 
 
 class Daemon:
@@ -150,9 +153,13 @@ class Daemon:
         self.state.waiting_for = ""
         reported = asyncio.Event()
         self._report_reader = asyncio.create_task(self._read_reports(reader, reported))
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await reported.wait()
+        # On a slow or emulated CPU, a daemon that is still computing gets more time.
+        for _ in range(1 if self.spec.replays_log else BUSY_START_FACTOR):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    await reported.wait()
+            if reported.is_set() or hang_detection.RUNNING not in thread_states(self.state.pid):
+                break
         if reported.is_set():
             return self.state.ready or bool(self.state.waiting_for)
         reason = (
@@ -228,7 +235,11 @@ class Daemon:
         process = self._process
         if process is None or process.returncode is not None:
             return
-        if hang_detection.is_hung(self._silent_s, thread_states(process.pid)):
+        threads = thread_states(process.pid)
+        is_loading = self.state.starting and hang_detection.RUNNING in threads
+        if hang_detection.is_hung(
+            self._silent_s / (BUSY_START_FACTOR if is_loading else 1), threads
+        ):
             log.error("%s is unresponsive; restarting it", self.spec.name)
             process.kill()
 

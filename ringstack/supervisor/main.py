@@ -63,7 +63,7 @@ class Supervisor:
         self.daemons = [Daemon(spec, installation) for spec in specs if not spec.on_demand]
         self._on_demand = [Daemon(spec, installation) for spec in specs if spec.on_demand]
         self._stop = asyncio.Event()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: set[asyncio.Task[object]] = set()
         self._listeners: dict[str, socket.socket] = {}
 
     def _listen(self, daemons: list[Daemon]) -> None:
@@ -155,9 +155,13 @@ class Supervisor:
 
     async def _start_all(self, *, late: bool) -> bool:
         selected = [daemon for daemon in self.daemons if daemon.spec.late == late]
+        early = {
+            each: asyncio.create_task(each.start()) for each in selected if each.spec.starts_early
+        }
+        self._tasks.update(early.values())
         for order in sorted({daemon.spec.order for daemon in selected}):
             group = [daemon for daemon in selected if daemon.spec.order == order]
-            results = await asyncio.gather(*(daemon.start() for daemon in group))
+            results = await asyncio.gather(*(early.get(each) or each.start() for each in group))
             failed = (daemon for daemon, ok in zip(group, results, strict=True) if not ok)
             # A late daemon that fails is restarted; it must not keep the others from starting.
             if not late and any(not daemon.spec.is_optional for daemon in failed):
@@ -181,11 +185,11 @@ class Supervisor:
     def unready_daemons(self) -> list[str]:
         """Return the names of started daemons that are not ready or serve no device."""
         states = [daemon.state for daemon in self.daemons if daemon.state.pid]
-        return [
-            state.name
-            for state in states
-            if not state.ready or (state.refused and not state.served)
+        unready = [
+            state for state in states if not state.ready or (state.refused and not state.served)
         ]
+        # A daemon that is still starting is not the cause of another daemon's failure.
+        return [state.name for state in [each for each in unready if not each.starting] or unready]
 
     def _spawn(self, coroutine: Coroutine[None, None, None]) -> None:
         task = asyncio.create_task(coroutine)
@@ -392,7 +396,8 @@ def control_plane_specs(installation: Installation) -> list[DaemonSpec]:
     if runs_apis:
         apid = ("ringstack.apid.main", "--data", data)
         meterd = ("ringstack.services.telemetry.main", "--data", data)
-        specs.append(spec("apid", 1, apid, listens="api", stop_order=1))
+        is_alone = config.cluster_listen is None and not config.database
+        specs.append(spec("apid", 1, apid, listens="api", stop_order=1, starts_early=is_alone))
         specs.append(spec("meterd", 1, meterd, late=True, stop_order=2))
     noded = ("ringstack.noded.main", "--data", data)
     specs.append(spec("noded", 1, noded, listens="metrics", late=True))
