@@ -33,14 +33,16 @@ from core.settings.smtp import SmtpSettings
 
 CONFIG = "config.json"
 SETTINGS = "ringstack.toml"  # The operator's desired settings. Only the CLI reads this file.
+INITIAL_RECORD = "initial-resources.json"  # The initial users and buckets that have been created.
 SECRETS = "secrets.json"
 GENERATED_CERTIFICATE = ("tls/own.crt", "tls/own.key")  # For HTTPS without an operator's files.
 # Holds the former name and zone until a rename is complete; see `ringstack.machine.rename`.
 RENAMING = "renaming"
 # Appended to the data directory's name for the directory of separately supervised agents.
 AGENTS_SUFFIX = ".agents"
+TEST_CLOUD_MODULE = "ringstack.cli.testing.serve"
 # After an upgrade in place, a supervisor may still be running under the earlier name.
-SUPERVISOR_MODULES = ("ringstack.supervisor", "cli.supervisor")
+SUPERVISOR_MODULES = ("ringstack.supervisor", "cli.supervisor", TEST_CLOUD_MODULE)
 RESTORING = "restoring.json"  # Exists until a restore is complete; see `ringstack.backup.restore`.
 IDENTITY = "device.json"  # File at the root of each device.
 IDENTITY_VERSION_TABLE = "identity_version"
@@ -251,6 +253,10 @@ class Installation:
         self.state_file = self.run / "state.json"
         # Exists after the supervisor has received a stop request.
         self.stopping_file = self.run / "stopping"
+        # Exists until `up` has created the initial users and buckets.
+        self.initializing_file = self.run / "initializing"
+        # Exists only in a test cloud, and holds the address and the token of its control API.
+        self.test_cloud_file = self.data / "test-cloud.json"
 
     @property
     def exists(self) -> bool:

@@ -45,6 +45,8 @@ def health_problem(
     installation: Installation, config: Config, now_us: int, *, has_quorum: bool
 ) -> str:
     """Return the reason why this node cannot serve its clients, or ""."""
+    if installation.initializing_file.exists():
+        return "the initial users and buckets do not exist yet"
     if skew_s := _recorded_skew_s(installation):
         return f"the clock of this node is {describe_skew(skew_s)}"
     return certificate_problem(config, now_us) or ("" if has_quorum else NO_QUORUM)

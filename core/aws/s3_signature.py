@@ -28,6 +28,7 @@ class Account(NamedTuple):
     access_key: str
     secret_key: str
     region: str
+    service: str = "s3"
 
 
 def path_of(bucket: str, key: str) -> str:
@@ -116,12 +117,12 @@ def _timestamp(now_us: int) -> str:
 
 
 def _scope(account: Account, timestamp: str) -> str:
-    return f"{timestamp[:8]}/{account.region}/s3/aws4_request"
+    return f"{timestamp[:8]}/{account.region}/{account.service}/aws4_request"
 
 
 _signing_key = lru_cache(maxsize=16)(sigv4.signing_key)
 
 
 def _sign(account: Account, timestamp: str, canonical: bytes) -> str:
-    key = _signing_key(account.secret_key, timestamp[:8], account.region, "s3")
+    key = _signing_key(account.secret_key, timestamp[:8], account.region, account.service)
     return sigv4.sign(key, sigv4.string_to_sign(canonical, timestamp, _scope(account, timestamp)))

@@ -18,8 +18,8 @@ ALIVE_FD = "RINGSTACK_ALIVE_FD"  # Descriptor to which a daemon writes heartbeat
 PR_SET_PDEATHSIG = 1
 
 
-def exit_with_parent(parent: str | None) -> None:
-    """Request SIGTERM on parent death, and exit now if the parent is already dead."""
-    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
+def exit_with_parent(parent: str | None, number: int = signal.SIGTERM) -> None:
+    """Request a signal on parent death, and exit now if the parent is already dead."""
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, number)
     if parent is not None and os.getppid() != int(parent):
         sys.exit("the parent process has exited")

@@ -51,7 +51,7 @@ async def _fetch_credentials(installation: Installation) -> Credentials:
         await cloud.log_in()
     except Unavailable as error:
         return Credentials(secrets, "", f"could not verify these credentials: {error.message}")
-    access, secret = await _ensure_access_key(cloud, secrets.access_key)
+    access, secret = await ensure_access_key(cloud, secrets.access_key)
     admin = cloud.administrator
     secrets = msgspec.structs.replace(
         secrets,
@@ -65,7 +65,7 @@ async def _fetch_credentials(installation: Installation) -> Credentials:
     )
 
 
-async def _ensure_access_key(cloud: OpenStack, stored_access_key: str) -> tuple[str, str]:
+async def ensure_access_key(cloud: OpenStack, stored_access_key: str) -> tuple[str, str]:
     """Return an S3 key pair of the administrator, preferring the stored key.
 
     A new pair is created if the administrator has none.

@@ -27,6 +27,7 @@ from ring.new_devices import new_devices
 from ring.policy import Policy
 from ring.settings import PART_POWER_DEFAULT, Settings
 from ring.store import RingStore
+from ringstack.settings.initial import Admin
 
 DEVICE_COUNT = 4
 DOMAINS = ("localhost", "s3.localhost")
@@ -189,7 +190,9 @@ def install(
     create_data_dir(installation, config, devices)
 
 
-def create_data_dir(installation: Installation, config: Config, devices: tuple[str, ...]) -> None:
+def create_data_dir(
+    installation: Installation, config: Config, devices: tuple[str, ...], admin: Admin | None = None
+) -> None:
     """Create the data directory of a new cloud, with a new installation ID.
 
     Raises:
@@ -239,7 +242,7 @@ def create_data_dir(installation: Installation, config: Config, devices: tuple[s
         create_cluster(installation, config)
     release = installed_release()
     write_formats(installation, FormatState(release, release.newest, release.newest))
-    installation.write(config, new_secrets())
+    installation.write(config, new_secrets(admin))
 
 
 def new_password(size: int = 24) -> str:
@@ -247,15 +250,16 @@ def new_password(size: int = 24) -> str:
     return random_secret(secrets.token_bytes, size)
 
 
-def new_secrets() -> Secrets:
-    """Generate new keys and root credentials."""
+def new_secrets(admin: Admin | None = None) -> Secrets:
+    """Generate new keys, and the root credentials that `admin` does not supply."""
+    admin = admin or Admin()
     return Secrets(
         cluster_key=secrets.token_bytes(32),
         token_key=secrets.token_bytes(32),
-        access_key="RS" + secrets.token_hex(9).upper(),
-        secret_key=new_password(30),
+        access_key=admin.access_key or "RS" + secrets.token_hex(9).upper(),
+        secret_key=admin.secret_key or new_password(30),
         user="admin:admin",
-        key=new_password(),
+        key=admin.password or new_password(),
         account="AUTH_" + secrets.token_hex(16),
         demo_key=new_password(),
     )

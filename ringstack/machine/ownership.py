@@ -64,6 +64,18 @@ def _chown_tree(directory: Path, user: int, group: int) -> None:
                     os.chown(name, user, group, dir_fd=parent, follow_symlinks=False)
 
 
+def _check_accessible(data: Path) -> None:
+    """Raise Refused if another user's directory keeps this user from using or creating `data`."""
+    nearest = next(path for path in (data, *data.parents) if os.access(path, os.F_OK))
+    owner, user = nearest.stat().st_uid, os.geteuid()
+    if user not in {0, owner} and not os.access(nearest, os.W_OK | os.X_OK):
+        raise Refused(
+            "OfAnother",
+            f"{nearest} belongs to user ID {owner}, but this command runs as user ID {user}: run "
+            "it as the owner (`sudo`, or a container's `--user`), or use a directory of your own",
+        )
+
+
 def check_ownership(installation: Installation) -> None:
     """Raise an error if the cloud's files and daemons belong to root and not this user.
 
@@ -73,6 +85,7 @@ def check_ownership(installation: Installation) -> None:
         RootRequired: The command must re-run as root, which happens without confirmation.
         Refused: Another user owns part of the path, so re-running as root would be unsafe.
     """
+    _check_accessible(installation.data)
     with contextlib.suppress(FileNotFoundError):
         if os.geteuid() in {0, installation.pid_file.stat().st_uid}:
             return

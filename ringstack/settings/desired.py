@@ -12,7 +12,7 @@ import msgspec
 from core.errors import Refused
 from core.installation import Installation
 from core.settings.node import NodeSettings
-from ringstack.settings import schema
+from ringstack.settings import initial, schema
 from ringstack.settings.conversion import applied_values, read_settings
 from ringstack.settings.schema import SETTINGS, VARIABLE_PREFIX, Values
 from ringstack.settings.shared import normalized, shared_settings
@@ -43,7 +43,8 @@ def misspelled_variables(environment: Mapping[str, str]) -> list[str]:
     An unknown variable is not an error, because other programs also use the prefix. For example,
     Kubernetes defines variables that are named after its services.
     """
-    names = [setting.variable.removeprefix(VARIABLE_PREFIX) for setting in SETTINGS.values()]
+    known = (*(setting.variable for setting in SETTINGS.values()), *initial.VARIABLES)
+    names = [variable.removeprefix(VARIABLE_PREFIX) for variable in known]
     warnings = []
     for variable in sorted(environment):
         name = variable.removeprefix(VARIABLE_PREFIX)

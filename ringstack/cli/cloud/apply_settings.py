@@ -34,6 +34,7 @@ from ringstack.machine.readdress import apply_new_address, set_cluster_address
 from ringstack.settings.conversion import CONVERTED_SUFFIX, finish_conversion, read_settings
 from ringstack.settings.desired import OPTION, DesiredSettings, misspelled_variables
 from ringstack.settings.file import SettingsFile
+from ringstack.settings.initial import Admin
 from ringstack.settings.schema import SETTINGS, Values
 from ringstack.upgrade.first_start import upgrade_node
 
@@ -93,10 +94,12 @@ def new_node_config(desired: DesiredSettings) -> Config:
     return msgspec.structs.replace(config, **ports)
 
 
-def apply_settings(desired: DesiredSettings, *, force_services: bool = False) -> None:
+def apply_settings(
+    desired: DesiredSettings, *, force_services: bool = False, admin: Admin | None = None
+) -> None:
     """Create the node or apply the changed settings, and save the options in the file.
 
-    The cloud must be stopped.
+    The cloud must be stopped. `admin` holds the chosen credentials of a new cloud.
 
     Raises:
         Refused: A setting is invalid, or the file is not writable.
@@ -104,15 +107,15 @@ def apply_settings(desired: DesiredSettings, *, force_services: bool = False) ->
         Unavailable: The primary node or the database is unreachable.
     """
     if desired.applied is None:
-        _create(desired)
+        _create(desired, admin)
     else:
         _change(desired, force_services=force_services)
     refresh_self_signed_certificate(desired.installation)
 
 
-def _create(desired: DesiredSettings) -> None:
+def _create(desired: DesiredSettings, admin: Admin | None) -> None:
     config = new_node_config(desired)
-    create_data_dir(desired.installation, config, initial_devices(desired))
+    create_data_dir(desired.installation, config, initial_devices(desired), admin)
     save_file(desired.installation, desired.file)
 
 

@@ -81,10 +81,11 @@ async def ensure_flavors(cloud: OpenStack) -> list[str]:
     return [f"flavors {', '.join(created)}"] if created else []
 
 
-async def ensure_networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -> list[str]:
+async def ensure_networks(cloud: OpenStack, used: list[ipaddress.IPv4Network] | None) -> list[str]:
     """Create the public and private networks, their router and the subnet pool.
 
-    The public network is reachable from this machine.
+    The public network is reachable from this machine, so it avoids the `used` networks. For
+    simulated hosts, `used` is None, and the public network gets the whole pool.
     """
     base = "/network/v2.0"
     # Any project can use the name, but only an administrator can make a network external.
@@ -99,7 +100,7 @@ async def ensure_networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -
         "provider:physical_network": PHYSICAL_NETWORK,
     }
     public = (await cloud.call("POST", f"{base}/networks", {"network": public_body}))["network"]
-    cidr = free_network(used)
+    cidr = PUBLIC_CIDR_POOL if used is None else free_network(used)
     subnet: Body = {
         "name": f"{PUBLIC}-subnet",
         "network_id": public["id"],
@@ -107,7 +108,7 @@ async def ensure_networks(cloud: OpenStack, used: list[ipaddress.IPv4Network]) -
         "cidr": str(cidr),
         "gateway_ip": str(cidr[1]),
         "enable_dhcp": False,
-        "allocation_pools": [{"start": str(cidr[10]), "end": str(cidr[250])}],
+        "allocation_pools": [{"start": str(cidr[10]), "end": str(cidr[-6])}],
     }
     await cloud.call("POST", f"{base}/subnets", {"subnet": subnet})
     private_network = (

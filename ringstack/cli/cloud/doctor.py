@@ -60,11 +60,11 @@ def check_machine(data: Path) -> Iterator[Finding]:
     """Check the Python version, libraries, open file limit and free disk space."""
     version = ".".join(map(str, sys.version_info[:3]))
     yield Finding("Python", sys.version_info >= (3, 11), version)
-    for name in ("uvloop", "httptools", "lmdb", "xxhash", "pyeclib.ec_iface", "zfec", "lxml.etree"):
+    for name in ("uvloop", "httptools", "lmdb", "xxhash", "pyeclib.ec_iface", "lxml.etree"):
         try:
             importlib.import_module(name)
         except ImportError as error:
-            yield Finding("library", False, f"cannot load {name} ({error}): run `make setup`")
+            yield Finding("library", False, f"cannot load {name} ({error}): reinstall Ringstack")
     # The daemons raise their soft limit to this hard limit.
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     advice = "" if hard_limit >= OPEN_FILES_MIN else "; raise it with `ulimit -Hn`, as root"

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from core.errors import Unavailable
+from core.errors import NotFound, Unavailable
 from core.installation import SUPERVISOR_MODULES, Installation
 from core.runtime.netns import host_namespace, list_namespaces
 from ringstack.apid.operate.processes import helper_processes
@@ -73,13 +73,14 @@ def stop(installation: Installation, pid: int) -> None:
         os.kill(pid, signal.SIGCONT)  # A stopped process cannot handle SIGTERM.
         os.kill(pid, signal.SIGTERM)
     started = time.monotonic()
-    # Without guests, the notice about servers does not apply.
-    notice_done = not runs_guests(installation.config().without)
+    notice_done = False
     # Wait for the process to exit, so that the disk can be unmounted.
     while installation.process_runs(pid, *SUPERVISOR_MODULES):
         elapsed_s = time.monotonic() - started
         if elapsed_s > PROGRESS_NOTICE_S and not notice_done:
-            click.echo("still stopping; servers have a minute to shut down")
+            with contextlib.suppress(NotFound):  # A test cloud deletes its directory.
+                if runs_guests(installation.config().without):
+                    click.echo("still stopping; servers have a minute to shut down")
             notice_done = True
         if elapsed_s > STOP_TIMEOUT_S:
             raise Unavailable(

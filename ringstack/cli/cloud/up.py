@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import click
 import msgspec
@@ -30,10 +30,11 @@ from core.settings.node import REGION
 from ring.store import local_devices
 from ringstack.apid.operate.processes import processes
 from ringstack.apid.operate.shared_disks import shared_disk_warning
-from ringstack.apid.services import OPTIONAL, runs_guests
-from ringstack.cli.cloud import data_dir_record
+from ringstack.apid.services import NOT_FOR_STORAGE, OPTIONAL, runs_guests
+from ringstack.cli.cloud import data_dir_record, foreground
 from ringstack.cli.cloud.apply_settings import apply_settings, check_unchanged, resolve
 from ringstack.cli.cloud.backup_notices import startup_notices
+from ringstack.cli.cloud.initial_resources import InitialResources
 from ringstack.cli.cloud.logs import failure_lines
 from ringstack.cli.cloud.public_address import certificate_options, public_options
 from ringstack.cli.options import data_option, without_option
@@ -44,6 +45,7 @@ from ringstack.machine.locate_data_dir import default_data
 from ringstack.machine.optional_services import apply_without
 from ringstack.machine.service_manager import notify_ready, service_startup
 from ringstack.settings.desired import DesiredSettings
+from ringstack.settings.initial import take_initial
 from ringstack.settings.schema import Values
 from ringstack.upgrade.first_start import upgrade_node
 
@@ -77,6 +79,13 @@ SETTING_BY_OPTION = {
 @click.option("--name", help="Node name. [default: hostname]")
 @click.option("--zone", type=click.IntRange(0, 65535), default=1, show_default=True)
 @click.option("--region", default=REGION, show_default=True, help="Region name.")
+@click.option(
+    "--profile",
+    type=click.Choice(["storage", "test"]),
+    envvar="RINGSTACK_PROFILE",
+    metavar="storage",
+    help="Run only S3, Swift and the console.",
+)
 @without_option
 @click.option(
     "--with",
@@ -106,6 +115,7 @@ def up(
     *,
     detach: bool,
     is_new: bool,
+    profile: str | None,
     without: tuple[str, ...],
     enable: tuple[str, ...],
     force_services: bool,
@@ -113,26 +123,61 @@ def up(
 ) -> None:
     """Start a cloud on this machine, creating it on first use."""
     began = time.monotonic()
-    installation = Installation(data)
+    if profile == "test":
+        raise click.UsageError("the test profile has its own command: run `ringstack test start`")
+    installation, initial = Installation(data), take_initial(os.environ)
     _check_data_dir(installation, is_new=is_new)
     wait_until_settled(installation)
     desired = resolve(installation, option_values(installation, options))
+    if profile:
+        without += tuple(name for name in NOT_FOR_STORAGE if name not in enable)
+        if not desired.is_given("initial_devices"):
+            desired.options["initial_devices"] = 1
     desired.change_services(without, enable)
     select_devices(desired, devices)
     if installation.supervisor_pid() is not None:
         print_running(desired)
+        InitialResources(installation, initial).create()
+        installation.initializing_file.unlink(missing_ok=True)
         return
     wait_for_leftovers(installation)
-    apply_settings(desired, force_services=force_services)
+    apply_settings(desired, force_services=force_services, admin=initial.admin)
+    resources = InitialResources(installation, initial)
     with service_startup(installation, detach=detach):
-        supervisor = start(installation, detach=detach)
+        supervisor = start(installation, detach=detach, is_initializing=bool(resources.pending))
+        _create_or_stop(resources, supervisor, is_new=desired.applied is None)
+        installation.initializing_file.unlink(missing_ok=True)
         notify_ready()
         print_ready(installation, began)
     if not detach:
-        sys.exit(wait_in_foreground(supervisor))
+        wait_in_foreground(supervisor)
+
+
+def _create_or_stop(
+    resources: InitialResources, supervisor: subprocess.Popen[bytes], *, is_new: bool
+) -> None:
+    """Create the initial resources, or stop the cloud. An outage does not stop an older cloud."""
+    try:
+        resources.create()
+    except BaseException as error:
+        if isinstance(error, Unavailable) and not is_new:
+            text = f"the initial resources were not applied ({error.message}): repeat this command"
+            click.echo(f"warning: {text}", err=True)
+            return
+        supervisor.terminate()
+        supervisor.wait()
+        raise
+
+
+def check_not_test_cloud(installation: Installation) -> None:
+    """Raise Conflict for a test cloud's directory, which is deleted without a warning."""
+    if installation.test_cloud_file.exists():
+        text = "belongs to a test cloud: choose another --data, or unset RINGSTACK_DATA"
+        raise Conflict("TestCloud", f"{installation.data} {text}")
 
 
 def _check_data_dir(installation: Installation, *, is_new: bool) -> None:
+    check_not_test_cloud(installation)
     if is_new and installation.exists:
         raise Conflict("Exists", f"a cloud already exists in {installation.data}: omit --new")
     if not is_new and data_dir_record.check_not_unmounted(installation):
@@ -306,20 +351,28 @@ def check_same_devices(installation: Installation, devices: tuple[str, ...]) -> 
         )
 
 
-def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes]:
+def start(
+    installation: Installation, *, detach: bool, is_initializing: bool = False
+) -> subprocess.Popen[bytes]:
     """Start the supervisor and wait until all daemons are ready.
+
+    With `is_initializing`, the health checks fail until the caller removes `initializing_file`.
 
     Raises:
         Unavailable: The start failed. The message includes the last log lines.
     """
     from ringstack.noded import device_cluster_record
 
+    check_not_test_cloud(installation)
     check_keys_not_lost(installation)
     upgrade_node(installation)
     data_dir_record.remember(installation)
     apply_without(installation, installation.config().without)
     for directory in (installation.run, installation.logs):
         directory.mkdir(exist_ok=True, mode=0o700)
+    installation.initializing_file.unlink(missing_ok=True)
+    if is_initializing:
+        installation.initializing_file.touch()
     make_directory(installation.policy)  # Created empty, for the operator's policy files.
     # The keys must exist before any daemon reads them.
     keyring.create(installation.keys, RealEnv())
@@ -384,29 +437,19 @@ def log_tail(installation: Installation, names: list[str]) -> str:
     return "\n".join(lines) + f"\nFull logs are in {installation.logs}."
 
 
-def wait_in_foreground(supervisor: subprocess.Popen[bytes]) -> int:
-    """Wait for the supervisor in the foreground, and return its exit status.
-
-    Ctrl-C and SIGTERM stop the cloud.
-    """
-
-    def stop(number: int, frame: object) -> None:
-        del number, frame
-        supervisor.send_signal(signal.SIGTERM)
-
-    signal.signal(signal.SIGTERM, stop)
-    signal.signal(signal.SIGINT, stop)
+def wait_in_foreground(supervisor: subprocess.Popen[bytes]) -> NoReturn:
+    """Wait for the supervisor and exit with its status. Ctrl-C and SIGTERM stop the cloud."""
+    signal.pthread_sigmask(signal.SIG_BLOCK, foreground.SIGNALS)
     if not packaged.is_under_systemd():
         click.echo("Press Ctrl-C to stop the cloud.")
-    status = supervisor.wait()
-    click.echo("stopped")
-    return status
+    sys.stdout.flush()
+    os.execv(sys.executable, [sys.executable, "-IS", foreground.__file__, str(supervisor.pid)])  # noqa: S606
 
 
 def format_summary(installation: Installation, state: str) -> str:
     """Return the startup summary with endpoints, credentials and data directory."""
     config = installation.config()
-    url = object_url(config)
+    url, count = object_url(config), len(local_devices(installation))
     command = command_line_for(installation)
     return (
         f"Ringstack is {state}\n"
@@ -415,7 +458,7 @@ def format_summary(installation: Installation, state: str) -> str:
         f"  OpenStack    {identity_url(config)}\n"
         f"  console      {identity_url(config).removesuffix('/identity')}/console\n"
         f'  credentials  eval "$({command("env")})"\n'
-        f"  data         {installation.data} ({len(local_devices(installation))} devices)\n"
+        f"  data         {installation.data} ({count} device{'s' * (count != 1)})\n"
         f"  settings     {installation.settings_file}\n"
         f"  stop         {command('down')}"
     )

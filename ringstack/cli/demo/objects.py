@@ -14,7 +14,6 @@ import asyncio
 import os
 import signal
 import subprocess
-import sys
 import sysconfig
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -102,7 +101,7 @@ def demo(
         raise
     if remain and supervisor is not None:
         click.echo(f"Open the web console: {link_to_console(installation)}")
-        sys.exit(up.wait_in_foreground(supervisor))
+        up.wait_in_foreground(supervisor)
 
 
 def ensure_running(

@@ -22,7 +22,7 @@ from ringstack.services.iam.operation import Operation, list_operation, write_op
 from ringstack.services.iam.request import IamRequest, Result, invalid
 
 KEYS_PER_USER_MAX = 2
-ACCESS_KEY_ID = re.compile(r"\w{16,128}", re.ASCII)
+ACCESS_KEY_ID = re.compile(r"[\w.-]{3,128}", re.ASCII)  # An operator may choose a short key.
 STATUSES = re.compile("Active|Inactive")
 ACTIVE = "Active"
 
