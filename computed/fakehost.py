@@ -5,7 +5,8 @@ Each runs the `computed.agent` agent with an in-memory hypervisor against a real
 Usage: `python -m computed.fakehost --data DIR [--host NAME] [--count N] [--memory-mb M] [--vcpus
 V]`.
 
-A fake guest runs as soon as it is started and reports that on its serial console.
+A fake guest runs as soon as it is started and reports that on its serial console. If the node
+was created with `--without compute`, it has no network agent, so the hosts simulate that too.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -29,9 +30,13 @@ from core.installation import Installation, host_of
 from core.real import RealEnv, make_directory
 from core.rpc.service_client import ServiceLink
 from core.runtime import daemon
+from networkd.agent import simulated
+
+# A task of a higher service that runs for each host, forever. The string is the host's name.
+Extension = Callable[[ServiceLink, str, FakeHypervisor], Coroutine[Any, Any, None]]
 
 
-async def serve(options: argparse.Namespace) -> None:
+async def serve(options: argparse.Namespace, *extensions: Extension) -> None:
     """Run the fake hosts until a termination signal arrives."""
     installation = Installation(options.data)
     config, env = installation.config(), RealEnv()
@@ -64,6 +69,9 @@ async def serve(options: argparse.Namespace) -> None:
             open_meters, env, host_name, read_statistics, link, meters_path, installation
         )
         loops.append(measure_forever(meters))
+        if "compute" in config.without:
+            loops.append(simulated.run_forever(link, host_name))
+        loops += [extension(link, host_name, fakes[-1]) for extension in extensions]
     tasks = [asyncio.create_task(loop) for loop in loops]
     daemon.report_ready({})
     await daemon.wait_for_stop_or_failure(

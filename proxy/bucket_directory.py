@@ -85,7 +85,7 @@ class BucketDirectory:
             name_claim = await self._get_claim(name)
             if name_claim is not None:
                 owner = name_claim.record.attributes[OWNER]
-                if owner != account and await self._container_exists(owner, name):
+                if await self._is_taken(name, owner, account):
                     return False
             try:
                 await self._put_claim(name, draft, name_claim)
@@ -111,9 +111,12 @@ class BucketDirectory:
             except (NotFound, PreconditionFailed):
                 return  # Another request has already taken over the name.
 
-    async def _container_exists(self, account: str, name: str) -> bool:
+    async def _is_taken(self, name: str, owner: str, account: str) -> bool:
+        """Return True if the claim of `owner` keeps `account` from using a name."""
+        if owner == account:
+            return False
         try:
-            await self._store.get_container(account, name)
+            await self._store.get_container(owner, name)
         except NotFound:
             return False
         return True

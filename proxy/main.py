@@ -46,7 +46,7 @@ from proxy.queue_routing import start_daemon_when_needed
 from proxy.quota import Quotas
 from proxy.router import Router
 from proxy.s3 import storage_class
-from proxy.s3.app import S3Api
+from proxy.s3.app import Interceptor, S3Api
 from proxy.s3.short_path import ShortPath
 from proxy.swift.app import SwiftApi
 from store.cached_read import CachedReads
@@ -65,7 +65,7 @@ IDENTITY_TIMEOUT_S = 10.0
 KEYS_TIMEOUT_S = 50.0  # Wait for the keys, which `up` or another process may still be creating.
 
 
-async def serve(data: Path, number: int) -> None:
+async def serve(data: Path, number: int, interceptor: Interceptor | None = None) -> None:
     """Serve requests until a stop signal arrives."""
     installation = Installation(data)
     config, secrets = installation.config(), installation.secrets()
@@ -111,15 +111,15 @@ async def serve(data: Path, number: int) -> None:
         health_problem=lambda: node_health.health_problem(
             installation, config, env.wall_us(), has_quorum=cluster.is_mostly_reachable()
         ),
-        cached=store.cached,
+        cached=None if interceptor else store.cached,
+        interceptor=interceptor,
         notifier=notifier,
         relay=IamRelay(api),
         queues=queues,
     )
     tls, proxies = tls_context(config), TrustedProxies(config.trusted_proxies)
-    server = HttpServer(
-        router.handle, tls=tls, proxies=proxies, immediate=router.handle_immediately
-    )
+    handle = partial(interceptor.serve, router.handle) if interceptor else router.handle
+    server = HttpServer(handle, tls=tls, proxies=proxies, immediate=router.handle_immediately)
     await asyncio.gather(
         cluster.wait_up(CONNECT_TIMEOUT_S), identity.wait_synced(IDENTITY_TIMEOUT_S)
     )
@@ -175,6 +175,7 @@ def create_router(  # noqa: PLR0913
     notifier: Notifier | None = None,
     relay: IamRelay | None = None,
     queues: QueueClient | None = None,
+    interceptor: Interceptor | None = None,
 ) -> Router:
     """Create the router that serves S3 and Swift from one store.
 
@@ -192,6 +193,7 @@ def create_router(  # noqa: PLR0913
         classes=storage_class.validate_mapping(config.storage_classes, store.policies),
         quotas=quotas,
         notifier=notifier,
+        interceptor=interceptor,
     )
     keys = authenticator.cached_access_key
     return Router(

@@ -16,6 +16,7 @@ from binascii import b2a_base64
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from types import MappingProxyType
+from typing import Protocol
 
 from core.aws.audit import name_caller
 from core.aws.authenticator import Authenticator
@@ -180,6 +181,24 @@ def _handlers() -> dict[str, Handler]:
 HANDLERS = _handlers()
 
 
+class Interceptor(Protocol):
+    """The additions of a test cloud. No setting gives a real cloud an interceptor."""
+
+    def directory(self, env: Env, store: Store) -> BucketDirectory:
+        """Return the namespace of the buckets."""
+        ...
+
+    async def run(self, request: Request, operation: str, call: Call) -> Response:
+        """Handle an authorized operation, usually through its entry in `HANDLERS`."""
+        ...
+
+    async def serve(
+        self, handler: Callable[[Request], Awaitable[Response]], request: Request
+    ) -> Response:
+        """Handle any request to the port, usually through `handler`."""
+        ...
+
+
 class S3Api:
     """The S3 API over one store.
 
@@ -198,9 +217,11 @@ class S3Api:
         classes: PolicyByClass = MappingProxyType({}),
         quotas: Quotas | None = None,
         notifier: Notifier | None = None,
+        interceptor: Interceptor | None = None,
     ) -> None:
+        self._interceptor = interceptor
         self._store = encryption.s3_view(store)
-        self._directory = BucketDirectory(env, store)
+        self._directory = (interceptor.directory if interceptor else BucketDirectory)(env, store)
         self._cross_origin = cors_handlers.CorsHandler(self._directory)
         self._quotas = quotas or Quotas(store)
         self._env = env
@@ -303,6 +324,8 @@ class S3Api:
         if owner is not None:
             await call.check_owner(owner)
         await authorize_operation(call, operation)
+        if self._interceptor is not None:
+            return await self._interceptor.run(request, operation, call)
         return await HANDLERS[operation](call)
 
     async def _unsigned_caller(self, request: Request) -> Identity:

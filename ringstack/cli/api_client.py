@@ -133,6 +133,8 @@ class OpenStack:
             "Accept": "application/json",
             **VERSIONS.get(service, {}),
         }
+        if isinstance(body, bytes):
+            headers["Content-Type"] = "application/octet-stream"
         if microversion:
             headers["OpenStack-API-Version"] = f"{service} {microversion}"
         return checked_body(await self._client.call(method, path, body, headers=headers))

@@ -31,6 +31,7 @@ COMMANDS = {
     "encryption-key": (".services.encryption_keys", "Manage master keys for object encryption."),
     "logs": (".cloud.logs", "Show the logs of the daemons, or the audit log."),
     "doctor": (".cloud.doctor", "Check this machine and the running cloud."),
+    "health": (".cloud.health", "Exit with status 0 if this node serves its clients."),
     "metrics": (".cloud.metrics", "Show metrics, and configure Prometheus to scrape them."),
     "backup": (".cluster.backup", "Back up and restore the database and the keys."),
     "demo": (".demo.objects", "Upload a directory, kill a storage node, read all data back."),
@@ -51,6 +52,7 @@ COMMANDS = {
     "meter": (".services.meter", "Show and verify metering, and test alarm e-mail."),
     "usage": (".services.usage", "Report monthly resource usage and cost by project."),
     "why": (".cluster.why", "Explain object placement, scheduling and authorization."),
+    "test": (".testing.command", "Run a temporary cloud for the tests of your own software."),
     "check": ("sim.commands.check", "Run consistency checks and fault-injection tests."),
     "sim": (
         "sim.commands.simulate",
@@ -70,6 +72,7 @@ SECTIONS = {
         "password",
         "logs",
         "doctor",
+        "health",
         "metrics",
         "demo",
     ),
@@ -97,13 +100,14 @@ SECTIONS = {
         "meter",
         "usage",
     ),
-    "Developer tools": ("check", "sim", "bench"),
+    "Developer tools": ("test", "check", "sim", "bench"),
 }
 
 
 def reexec_as_root(arguments: list[str], data: Path) -> None:
     """Re-execute this command under `sudo`, or return if `sudo` is not installed."""
     from ringstack.machine.locate_data_dir import DATA_DIR_VARIABLE
+    from ringstack.settings.initial import VARIABLES
     from ringstack.settings.schema import SETTINGS
 
     if sudo := shutil.which("sudo"):
@@ -111,7 +115,7 @@ def reexec_as_root(arguments: list[str], data: Path) -> None:
         # The PATH of sudo lacks this program, and sudo drops the variable that selects the cloud.
         command = ["env", f"{DATA_DIR_VARIABLE}={data}", sys.executable, *arguments]
         # Settings may be secrets, so only the names of their variables become arguments.
-        variables = (setting.variable for setting in SETTINGS.values())
+        variables = (*(setting.variable for setting in SETTINGS.values()), *VARIABLES)
         preserved = [f"--preserve-env={name}" for name in variables if name in os.environ]
         os.execv(sudo, ["sudo", *preserved, *command])  # noqa: S606
 

@@ -12,11 +12,11 @@ from typing import Any, cast
 from computed.agent.fake_hypervisor import FakeHypervisor
 from core.sql import rows
 from ringstack.services.managed_guests.contract import ENGINE_PROPERTY, VERSION_PROPERTY
+from ringstack.services.managed_guests.simulated import healthy_report
 from ringstack.services.managed_guests.tables import guest
 from tests.dashboard.cloud_resources import CloudResources
 from tests.dashboard.console_client import LoadedPage
 from tests.support.services.console_harness import ConsoleHarness, ConsoleUser
-from tests.support.services.fake_database import healthy_report
 from tests.support.services.guest_harness import VERSIONS, FakeAgent
 
 POLL_INTERVAL_S, POLLS_MAX = 0.1, 600

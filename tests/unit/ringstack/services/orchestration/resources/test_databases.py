@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from ringstack.services.database import app as database_app
+from ringstack.services.managed_guests.simulated import healthy_report
 from ringstack.services.orchestration.fault import TemplateFault
 from ringstack.services.orchestration.resources.base import IN_PLACE, REPLACE
 from ringstack.services.orchestration.resources.trove import Instance
-from tests.support.services.fake_database import healthy_report
 from tests.support.services.guest_harness import NETWORK, PROJECTS, GuestHarness
 from tests.support.services.orchestration_harness import (
     OrchestrationHarness,

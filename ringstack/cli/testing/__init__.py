@@ -1,0 +1,1 @@
+"""The `ringstack test` commands, and the process that `ringstack test start` runs."""
