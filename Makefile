@@ -27,7 +27,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # After `sudo make`, return the virtual environment to the clone's owner, who then needs no sudo.
 HAND_OVER = [ -O . ] || [ "$$(id -u)" != 0 ] || chown -hR --reference=. $(VENV)
 
-.PHONY: help setup dev guests install uninstall packages up test smoke long stale results fmt lint types imports tidy quick sim coverage databases api system bench pictures gallery docs clean
+.PHONY: help setup dev guests install uninstall wheels packages up test smoke long stale results fmt lint types imports tidy quick sim coverage databases api system bench pictures gallery docs clean
 
 help: ## List the targets
 	@awk -F':.*## ' '/^[a-z]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -57,7 +57,10 @@ install: setup ## Install the command for all users and a systemd service (requi
 uninstall: $(RUN_STAMP) ## Reverse `make install`; keeps the cloud's data (requires root)
 	@$(BIN)/python -m ringstack.cli.cloud.systemd --uninstall
 
-packages: ## Build the Debian package and the OCI image in build/packages
+wheels: ## Build the wheels of Ringstack and of its pytest plugin in build/wheels
+	@deploy/build_wheels.sh "$(PYTHON)"
+
+packages: ## Build the Debian package and the OCI image in build/packages; accepts ARCHITECTURE=arm64
 	@deploy/debian/build.sh
 	@deploy/image/build.sh
 

@@ -4,22 +4,21 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 source tools/progress.sh
+source deploy/architecture.sh
 umask 022
 
 python=/usr/bin/python3
-work="$PWD/build/package-work"
 root="$work/root"
 prefix=/usr/lib/ringstack
 python_version="$("$python" -c 'import sys; print("%d.%d" % sys.version_info[:2])')"
 site="lib/python$python_version/site-packages"
-architecture="$(dpkg --print-architecture)"
 version="$(sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)"
 # A build of a later commit must be an upgrade, and the release must be an upgrade of all of them.
 if [ "$(git describe --tags --exact-match 2>/dev/null)" != "v$version" ]; then
     version+="$(TZ=UTC git log -1 --date=format-local:%Y%m%d%H%M%S --format='~git%cd.%h' \
         2>/dev/null || true)"
 fi
-package="build/packages/ringstack_${version}_$architecture.deb"
+package="$output/ringstack_${version}_$architecture.deb"
 
 # compile DIRECTORY: compile a site-packages directory, and record only the installed paths.
 compile() {
@@ -32,8 +31,14 @@ install_dependencies() {
     [ "$stamp" != "$(cat "$work/dependencies.stamp" 2>/dev/null)" ] || return 0
     rm -rf "$work"
     "$python" -m venv "$work/pip"
+    libc="$(getconf GNU_LIBC_VERSION | cut -d . -f 2)"
+    mapfile -t platforms < <(seq -f "--platform=manylinux_2_%g_$machine" "$libc" -1 17)
+    # pip evaluates environment markers for this machine, and not for the target.
+    sed "s/platform_machine == '$machine'/os_name == 'posix'/; /platform_machine/d" \
+        requirements/runtime.txt >"$work/requirements.txt"
     "$work/pip/bin/pip" install --no-deps --no-compile --target "$work/dependencies" \
-        -r requirements/runtime.txt
+        --only-binary :all: "${platforms[@]}" --platform="manylinux2014_$machine" \
+        -r "$work/requirements.txt"
     compile "$work/dependencies" || true # Some packages include files for other Pythons.
     echo "$stamp" >"$work/dependencies.stamp"
 }
@@ -91,8 +96,8 @@ write_package() {
         -e "s/@LIBC@/$(getconf GNU_LIBC_VERSION | cut -d ' ' -f 2)/" \
         deploy/debian/control >"$root/DEBIAN/control"
     (cd "$root" && find lib usr -type f -print0 | sort -z | xargs -0 md5sum >DEBIAN/md5sums)
-    mkdir -p build/packages
-    rm -f build/packages/ringstack_*.deb
+    mkdir -p "$output"
+    rm -f "$output"/ringstack_*.deb
     options=(-Zxz)
     [ "${COMPRESSION:-xz}" = xz ] || options=("-Z$COMPRESSION" -z1)
     dpkg-deb --root-owner-group "${options[@]}" --build "$root" "$package"
