@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
 import shutil
 import signal
 import subprocess
@@ -19,7 +18,6 @@ from msgspec.structs import replace
 
 from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
-from ringstack.dashboard.pages.documentation import published_files
 from ringstack.image_builder import image as guest_image
 from ringstack.machine import compute_prerequisites
 from ringstack.machine.privileges import find_system_tools
@@ -119,62 +117,6 @@ def test_package_has_no_trace_of_the_build_machine(package: Path, tmp_path: Path
     names = (path.relative_to(packages.SOURCE) for path in sources)
     missing = [name for name in names if not (harness / name).exists()]
     assert [name for name in missing if name.suffix not in {".md", ".pyc"}] == []
-
-
-@contextlib.contextmanager
-def container(root: Path, config: dict[str, Any], host_name: str, *variables: str) -> Iterator[Any]:
-    """Run the entry point as process 1 in a read-only root, and yield an S3 client."""
-    user = config["User"].partition(":")[0]
-    program = ["env", "-i", *config["Env"], *variables, *as_user(user), *config["Entrypoint"]]
-    setup = (
-        f"hostname {host_name}; mount --bind {root}{DATA} {root}{DATA};"
-        f"mount --rbind {root} {root};"
-        f"mount -o remount,bind,ro {root}; mount --rbind /dev {root}/dev;"
-        f'mount -t tmpfs tmp {root}/tmp; mount -t proc proc {root}/proc; exec chroot {root} "$@"'
-    )
-    namespaces = ["unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child"]
-    command = [*namespaces, "sh", "-ec", setup, "sh", *program, *config["Cmd"]]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as engine:
-        try:
-            assert engine.stdout is not None
-            assert any("Ringstack is ready" in line for line in engine.stdout)
-            init = tool_install.run("pgrep", "--parent", str(engine.pid)).strip()
-            members = tool_install.run("pgrep", "--ns", init, "--nslist", "pid").split()
-            assert set(tool_install.run("ps", "-o", "uid=", *members).split()) == {user}
-            enter = ("nsenter", f"--target={init}", "--mount", "--pid", "--root", "--wd")
-            execute = (*enter, "env", "-i", *config["Env"], *variables, *as_user(user))
-            yield s3_client(
-                json.loads(tool_install.run(*execute, "ringstack", "env", "--format", "json"))
-            )
-            os.kill(int(init), signal.SIGTERM)
-            assert engine.wait(packages.TIMEOUT_S) == 0
-        finally:
-            engine.kill()
-    assert not (root / DATA[1:] / "run/supervisor.pid").exists(), "the shutdown was unclean"
-
-
-@pytest.mark.usefixtures("package")
-def test_image_serves_objects_as_an_unprivileged_user(tmp_path: Path) -> None:
-    archive, layout = packages.build("image", "*.oci.tar", tmp_path), tmp_path / "layout"
-    layout.mkdir()
-    tool_install.run("tar", "-xf", archive, "-C", layout)
-    tag = tool_install.run("umoci", "list", "--layout", layout).strip()
-    root, config = tmp_path / "root", packages.image_config(layout)
-    tool_install.run("umoci", "raw", "unpack", "--image", f"{layout}:{tag}", root)
-    assert list(config["Volumes"]) == [DATA]
-    leaks = ("etc/apt", "etc/hostname", "etc/resolv.conf", "var/log/*", "root/.*/*")
-    assert [path for pattern in leaks for path in root.glob(pattern)] == []
-    # The image has the files of the Debian package, which has those of a wheel.
-    [documentation] = root.glob("usr/lib/ringstack/lib/*/site-packages/*/dashboard/docs")
-    assert [name for name in published_files() if not (documentation / name).is_file()] == []
-
-    variables = (*packages.port_variables(), "RINGSTACK_REGION=eu-test-1")
-    with container(root, config, "first", *variables) as s3:
-        assert s3.meta.region_name == "eu-test-1"
-        s3.create_bucket(Bucket="kept")
-        s3.put_object(Bucket="kept", Key="object", Body=b"x" * 100_000)
-    with container(root, config, "second", *variables) as s3:
-        assert s3.get_object(Bucket="kept", Key="object")["Body"].read() == b"x" * 100_000
 
 
 class Host:

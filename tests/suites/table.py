@@ -110,6 +110,11 @@ SUITES = {
         "operations/* system/test_example_service* system/test_optional_services* tidy/*",
         f"{SERVICES} ringstack/dashboard/ deploy/ examples/ sim/ .github/ {GUIDES}",
     ),
+    "install": Suite(
+        "The wheel, the image, the chart and the test profile work for other people",
+        "install/*",
+        f"{SERVICES} deploy/ sim/ {GUIDES} {FIGURES}",
+    ),
     "fuzz": Suite(
         "Hostile or damaged bytes crash no parser",
         "fuzz/*",

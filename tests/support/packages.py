@@ -49,6 +49,17 @@ def as_user(user: int | str) -> list[str]:
     return ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups", "--no-new-privs"]
 
 
+def unprivileged(home: Path) -> list[str]:
+    """Return a command prefix for a user other than root. It ends with the variables of `env`."""
+    switch = [] if os.geteuid() else as_user(UNPRIVILEGED_ID)
+    return [*switch, "env", "-iC/", f"HOME={home}", f"PATH={PATH}"]
+
+
+def uv() -> Path:
+    """Return the path of uv, after installing it if needed."""
+    return tool_install.environment(SOURCE / ".venv/uv", "uv") / "uv"
+
+
 def port_variables() -> list[str]:
     """Return environment variables that select two free ports."""
     return [f"RINGSTACK_{name}_PORT={free_port('127.0.0.1')}" for name in ("OBJECT", "API")]
