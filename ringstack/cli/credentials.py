@@ -13,7 +13,7 @@ import msgspec
 
 from core.errors import Unavailable
 from core.installation import Installation, Secrets
-from ringstack.cli.api_client import OpenStack
+from ringstack.cli.api_client import OpenStack, ensure_access_key
 
 VALID = "right"  # The identity service's result for a valid password.
 REASONS = {"expired": "the password of {} has expired", "disabled": "the user {} is disabled"}
@@ -63,27 +63,6 @@ async def _fetch_credentials(installation: Installation) -> Credentials:
     return Credentials(
         secrets, cloud.token, _describe_problem(installation, admin.user_name, state)
     )
-
-
-async def ensure_access_key(cloud: OpenStack, stored_access_key: str) -> tuple[str, str]:
-    """Return an S3 key pair of the administrator, preferring the stored key.
-
-    A new pair is created if the administrator has none.
-    """
-    path = f"/identity/v3/users/{cloud.administrator.user_id}/credentials/OS-EC2"
-    listed = (await cloud.call("GET", path))["credentials"]
-    project_keys = [
-        credential for credential in listed if credential["tenant_id"] == cloud.project_id
-    ]
-    if not project_keys:
-        project_keys = [
-            (await cloud.call("POST", path, {"tenant_id": cloud.project_id}))["credential"]
-        ]
-    chosen = min(
-        project_keys,
-        key=lambda credential: (credential["access"] != stored_access_key, credential["access"]),
-    )
-    return chosen["access"], chosen["secret"]
 
 
 async def check_password(cloud: OpenStack, password: str) -> str:

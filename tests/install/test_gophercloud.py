@@ -16,6 +16,14 @@ from tests.support.running_cloud import BIN
 from tests.support.tool_install import run
 
 MODULE = "github.com/gophercloud/gophercloud/v2@v2.16.0"
+FIGURES = (
+    "gophercloud identity",
+    "gophercloud image",
+    "gophercloud blockstorage",
+    "gophercloud compute",
+    "gophercloud networking",
+    "gophercloud objectstorage",
+)
 OUTCOMES = {"pass": "ok", "fail": "FAILED", "skip": "SKIPPED"}
 
 
@@ -60,5 +68,5 @@ def test_results_equal_the_published_ones(public, wheel, tmp_path) -> None:
     page = (DOCS / "reference/conformance-gophercloud.md").read_text()
     assert (len(results), failed) == (6, set(re.findall(r"\| `(Test\w+)`", page))), log
     assert sum(list(tests.values()).count("ok") for tests in results.values()) >= 240
-    for service, tests in results.items():
-        figures.check(f"gophercloud {service}", tests, str(log))
+    for label in FIGURES:
+        figures.check(label, results[label.split()[1]], str(log))

@@ -6,7 +6,6 @@ import json
 import os
 import socket
 import subprocess
-import time
 import zipfile
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from botocore.exceptions import (
     ClientError,
     ConnectionClosedError,
     IncompleteReadError,
+    ReadTimeoutError,
     ResponseStreamingError,
 )
 from openstack.exceptions import ForbiddenException
@@ -219,12 +219,13 @@ def test_read_is_truncated_or_delayed(project, size) -> None:
     body, name = os.urandom(size), {"Bucket": "box", "Key": "a"}
     project.s3.put_object(**name, Body=body)
     project.add_fault("truncate", operation="GetObject")
-    project.add_fault("delay", operation="GetObject", seconds=0.3)
+    project.add_fault("delay", operation="GetObject", seconds=600)
     with pytest.raises((IncompleteReadError, ResponseStreamingError), match=str(size // 2)):
         project.s3.get_object(**name)["Body"].read()
-    started = time.monotonic()
+    with pytest.raises(ReadTimeoutError):
+        project.client("s3", config=ONE_ATTEMPT.merge(Config(read_timeout=1))).get_object(**name)
+    until(lambda: project.history()[-1].fault == "delay", 120)
     assert project.s3.get_object(**name)["Body"].read() == body
-    assert time.monotonic() - started > 0.29
 
 
 def test_invalid_rules_are_rejected(project) -> None:

@@ -106,14 +106,10 @@ SUITES = {
         f"{SERVICES} ringstack/dashboard/ sim/ {GUIDES}",
     ),
     "operations": Suite(
-        "Backups, rollbacks, packages, logs and monitoring work as documented",
-        "operations/* system/test_example_service* system/test_optional_services* tidy/*",
-        f"{SERVICES} ringstack/dashboard/ deploy/ examples/ sim/ .github/ {GUIDES}",
-    ),
-    "install": Suite(
-        "The wheel, the image, the chart and the test profile work for other people",
-        "install/*",
-        f"{SERVICES} deploy/ sim/ {GUIDES} {FIGURES}",
+        "Wheels, packages, test clouds, backups, rollbacks, logs and monitoring work as documented",
+        "operations/* install/* system/test_example_service* system/test_optional_services* tidy/*",
+        f"""{SERVICES} ringstack/dashboard/ ringstack/testing/ ringstack/__main__.py deploy/
+        examples/ sim/ .github/ {GUIDES} {FIGURES}""",
     ),
     "fuzz": Suite(
         "Hostile or damaged bytes crash no parser",

@@ -23,8 +23,7 @@ from core.http.client import Client, Reply
 from core.installation import INITIAL_RECORD, Installation, local_url
 from core.real import write_durably
 from core.rpc.mtls import Trust
-from ringstack.cli.api_client import Body, OpenStack
-from ringstack.cli.credentials import ensure_access_key
+from ringstack.cli.api_client import Body, OpenStack, ensure_access_key
 from ringstack.settings.initial import Bucket, Initial, User
 
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"

@@ -17,12 +17,14 @@ from core.errors import Unavailable
         ("libvirtmod.cpython-39-riscv64-linux-gnu.so", "cpython-39-riscv64.*this Python needs"),
     ],
 )
-@pytest.mark.parametrize("site", ["lib/python3/dist-packages", "lib64/python3.9/site-packages"])
+@pytest.mark.parametrize(
+    "directory", ["lib/python3/dist-packages", "lib64/python3.9/site-packages"]
+)
 def test_error_names_the_cause(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, site: str, file: str, message: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, directory: str, file: str, message: str
 ) -> None:
-    (tmp_path / site).mkdir(parents=True)
-    (tmp_path / site / file).touch()
+    (tmp_path / directory).mkdir(parents=True)
+    (tmp_path / directory / file).touch()
     monkeypatch.setattr(libvirt_loader, "SYSTEM_PREFIX", tmp_path)
     with pytest.raises(Unavailable, match=message):
         libvirt_loader._load_from_system("libvirtmod")
