@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import cProfile
+import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -16,6 +17,23 @@ from dataclasses import dataclass
 import pytest
 
 from tests.support import load_clock
+
+
+@contextlib.contextmanager
+def _counted_in_this_thread(report: Callable[[float], None]) -> Iterator[None]:
+    """Count calls more slowly than cProfile. A RecursionError in the hook ends the count."""
+    calls = 0
+
+    def count(_frame: object, event: str, _argument: object) -> None:
+        nonlocal calls
+        calls += event in {"call", "c_call"}
+
+    sys.setprofile(count)
+    try:
+        yield
+    finally:
+        sys.setprofile(None)
+    report(calls)
 
 
 @dataclass(frozen=True)
@@ -31,6 +49,9 @@ class CostLimit:
             started_s = time.process_time()
             yield
             report(time.process_time() - started_s)
+        elif hasattr(sys, "monitoring"):  # Since Python 3.12, cProfile includes all threads.
+            with _counted_in_this_thread(report):
+                yield
         else:
             with cProfile.Profile(subcalls=False) as profile:
                 yield
