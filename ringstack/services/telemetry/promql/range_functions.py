@@ -192,6 +192,15 @@ def _resets(windows: Windows) -> Result:
     return _count_flagged(windows, values[1:] < values[:-1])
 
 
+def _margin(to_edge: Floats, mean_interval: Floats) -> Floats:
+    """Return the seconds by which a series is extrapolated towards an edge of its window."""
+    return np.where(to_edge < mean_interval * 1.1, to_edge, mean_interval / 2)
+
+
+def _start_margin(to_start: Floats, to_zero: Floats, mean_interval: Floats) -> Floats:
+    return _margin(np.fmin(to_start, to_zero), mean_interval)
+
+
 def _extrapolated(windows: Windows, *, is_counter: bool, is_rate: bool) -> Result:
     count = windows.end - windows.start
     present = count >= 2
@@ -210,13 +219,12 @@ def _extrapolated(windows: Windows, *, is_counter: bool, is_rate: bool) -> Resul
     to_end = (windows.until - times[last]) / 1000
     sampled = (times[last] - times[first]) / 1000
     mean_interval = sampled / np.maximum(count - 1, 1)
+    to_zero = np.full(len(present), np.inf)
     if is_counter:  # A counter cannot have started below zero.
-        to_zero = sampled * (values[first] / result)
-        grows = (result > 0) & (values[first] >= 0) & (to_zero < to_start)
-        to_start = np.where(grows, to_zero, to_start)
-    threshold = mean_interval * 1.1
-    extrapolated_s = sampled + np.where(to_start < threshold, to_start, mean_interval / 2)
-    extrapolated_s = extrapolated_s + np.where(to_end < threshold, to_end, mean_interval / 2)
+        grows = (result > 0) & (values[first] >= 0)
+        to_zero = np.where(grows, sampled * (values[first] / result), to_zero)
+    extrapolated_s = sampled + _start_margin(to_start, to_zero, mean_interval)
+    extrapolated_s = extrapolated_s + _margin(to_end, mean_interval)
     factor = extrapolated_s / sampled
     if is_rate:
         factor = factor / ((windows.until - windows.since) / 1000)
