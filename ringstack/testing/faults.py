@@ -34,7 +34,7 @@ from store.contract import Store
 PREFIX = "/_test"  # No bucket name starts with an underscore.
 RULES_MAX, RULE_BYTES_MAX, HISTORY_MAX = 1000, 8192, 100_000
 TRUNCATED_BYTES_MAX = 64 * MIB
-# Amazon S3 returns these further errors, which Ringstack has no reason to return by itself.
+# Amazon S3 returns these further errors, which occur in Ringstack only through a rule.
 ERRORS = {
     "ConditionalRequestConflict": (409, "A conflicting operation occurred. Retry the request."),
     "InvalidObjectState": (403, "The operation is not valid for the object's storage class."),

@@ -84,7 +84,7 @@ def test() -> None:
 @click.option("--api-port", type=PORT, help="[default: a free port]")
 @click.option("--control-port", type=PORT, default=0, help="[default: a free port]")
 @click.option("--region", help="[default: us-east-1]")
-def start(parent: int | None, form: str, control_port: int, *, detach: bool, **given: Any) -> None:
+def start(parent: int | None, form: str, control_port: int, *, detach: bool, **values: Any) -> None:
     """Start every API on simulated hosts, and print the addresses and credentials.
 
     The cloud stops and deletes its data when the calling process ends. With --detach, it runs
@@ -94,7 +94,7 @@ def start(parent: int | None, form: str, control_port: int, *, detach: bool, **g
         raise Refused("NoParent", f"--parent names process {parent}, which is not running")
     parent = parent or (0 if detach else os.getppid())
     options = {
-        "settings": {key: value for key, value in given.items() if value is not None},
+        "settings": {key: value for key, value in values.items() if value is not None},
         "control_port": control_port,
         "form": form,
         "detach": detach,
@@ -182,9 +182,9 @@ def load(data: Path, file: IO[bytes]) -> None:
 @click.option("--code", help="An S3 error code, such as SlowDown.")
 @click.option("--seconds", type=float, help="The length of a delay.")
 @click.option("--keep-bytes", type=int, help="The length of a truncated body.")
-def fault(data: Path, count: int, **given: Any) -> None:
+def fault(data: Path, count: int, **values: Any) -> None:
     """Add a rule that makes matching S3 requests fail."""
-    rule = {key: value for key, value in given.items() if value is not None}
+    rule = {key: value for key, value in values.items() if value is not None}
     _call(data, "POST", "/faults", json.dumps(rule | {"count": count or None})).close()
 
 
