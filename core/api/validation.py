@@ -16,9 +16,21 @@ wording of JSON Schema, as OpenStack does. Shared field types are in `core.api.f
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Callable
 from functools import cache
-from typing import Annotated, Any, Literal, NamedTuple, TypedDict, TypeVar
+from typing import (
+    Annotated,
+    Any,
+    Literal,
+    NamedTuple,
+    TypedDict,
+    TypeVar,
+    cast,
+    get_args,
+    get_type_hints,
+    is_typeddict,
+)
 
 import msgspec
 from msgspec import inspect
@@ -165,7 +177,7 @@ def validate(value: object, body_type: type[T], where: str = "", version: Versio
         InvalidField: The value does not match.
     """
     walker, root = _Walker(version), (where,) if where else ()
-    result: T = walker.visit(value, _type_info(body_type), root)
+    result: T = walker.visit(value, type_info(cast("Any", body_type)), root)
     try:
         msgspec.convert(result, body_type)
     except msgspec.ValidationError as error:
@@ -175,7 +187,26 @@ def validate(value: object, body_type: type[T], where: str = "", version: Versio
     return result
 
 
-_type_info: Callable[[Any], inspect.Type] = cache(inspect.type_info)
+def _resolve_annotations(annotation: Any, seen: set[type]) -> None:
+    """Evaluate the annotations of every TypedDict in a type, and store the results in its class.
+
+    On Python 3.14, msgspec looks up the names of an inherited field in the module of the subclass.
+    """
+    parts = get_args(annotation)
+    if is_typeddict(annotation) and annotation not in seen:
+        seen.add(annotation)
+        annotation.__annotations__ = hints = get_type_hints(annotation, include_extras=True)
+        parts = tuple(hints.values())
+    for part in parts:
+        _resolve_annotations(part, seen)
+
+
+@cache
+def type_info(body_type: Any) -> inspect.Type:
+    """Return msgspec's description of the type of a request body."""
+    if sys.version_info >= (3, 14):
+        _resolve_annotations(body_type, set())
+    return inspect.type_info(body_type)
 
 
 def _call(function: Callable[[Any], object], value: object, path: Path) -> object:

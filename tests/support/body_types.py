@@ -8,6 +8,8 @@ from typing import Any
 
 from msgspec import inspect
 
+from core.api.validation import type_info
+
 
 def fields_of(declared: inspect.Type) -> tuple[inspect.Field, ...]:
     """Return the fields of a TypedDict, which may have constraints, or () for any other type."""
@@ -25,4 +27,4 @@ def random_body(rng: random.Random, body_type: Any, random_value: Callable[[], A
         chosen = [field for field in fields if field.required or rng.random() < 0.5]
         return {field.name: shaped(field.type) for field in chosen}
 
-    return shaped(inspect.type_info(body_type))
+    return shaped(type_info(body_type))

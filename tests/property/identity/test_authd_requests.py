@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from msgspec import inspect
 
 from core.api.route import Route
+from core.api.validation import type_info
 from tests.support.body_types import fields_of
 from tests.support.services.identity_harness import ADMIN_PROJECT, IdentityHarness
 
@@ -79,7 +80,7 @@ def test_no_request_causes_internal_error(harness: IdentityHarness, data: st.Dat
     route = data.draw(st.sampled_from(routes))
     path = draw_path(data, route)
     query = urlencode(data.draw(st.dictionaries(NAMES, st.text(max_size=40), max_size=3)))
-    bodies = bodies_for_type(inspect.type_info(route.body))
+    bodies = bodies_for_type(type_info(route.body))
     body = json.dumps(data.draw(bodies)).encode() if route.body else None
     reply = harness.call(route.method, f"{path}?{query}", raw=body, token=harness.token("system"))
     if reply.status == 401:  # The example revoked its own token.

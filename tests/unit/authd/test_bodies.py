@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from msgspec import inspect
 
 from core.api.route import Route
+from core.api.validation import type_info
 from tests.support.body_types import fields_of
 from tests.support.services.identity_harness import ADMIN_PROJECT, IdentityHarness
 
@@ -32,7 +32,7 @@ def attributes_of(route: Route) -> list[tuple[str, str]]:
     """Return (body key, attribute) pairs for a route's body type."""
     return [
         (outer.name, inner.name)
-        for outer in fields_of(inspect.type_info(route.body))
+        for outer in fields_of(type_info(route.body))
         for inner in fields_of(outer.type)
     ]
 

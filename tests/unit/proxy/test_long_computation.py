@@ -18,12 +18,19 @@ def test_only_a_long_call_leaves_the_event_loop() -> None:
 
 def test_account_does_not_wait_for_the_backlog_of_another() -> None:
     order: list[str] = []
+    all_queued = threading.Event()
+
+    def record(name: str) -> None:
+        all_queued.wait()
+        order.append(name)
 
     async def run() -> None:
         env = RealEnv(workers=8)
-        await asyncio.gather(
-            *(compute(env, name, partial(order.append, name), is_long=True) for name in "aaaaab")
+        calls = asyncio.gather(
+            *(compute(env, name, partial(record, name), is_long=True) for name in "aaaaab")
         )
+        asyncio.get_running_loop().call_soon(all_queued.set)
+        await calls
 
     asyncio.run(run())
     assert "".join(order) == "aabaaa"

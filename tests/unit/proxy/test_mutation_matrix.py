@@ -221,9 +221,8 @@ def test_matrix_reaches_every_function_that_writes_to_the_store():
             finally:
                 sys.setprofile(None)
     assert len(writers) > 30
-    # These write only to the reserved account of upload journals: see test_upload_journal.py.
+    # This writes only to the reserved account of upload journals: see test_upload_journal.py.
     journal_writers = {
-        ("upload_journal", "add_bucket"),
         ("upload_cleanup", "abort_uploads_of"),
     }
     assert {(Path(path).stem, name) for path, name in writers - called} == journal_writers

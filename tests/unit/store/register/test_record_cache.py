@@ -25,6 +25,7 @@ pytestmark = pytest.mark.usefixtures("patient_reads")
 
 REGISTER = Register(b"r" * 16, b"name", 0)
 RECORD = NewRecord(b"\xa1r", b"\xa1s", b"inline", wire.LIVE, 6, 99)
+PIDFD_OPEN = 434  # Some builds of Python lack `os.pidfd_open`.
 PROCESS_MRELEASE = 448  # The number of the system call.
 OWNER = """
 import sys
@@ -59,7 +60,7 @@ def test_sigkill_invalidates_the_table_without_any_message(*, is_reaped: bool) -
         words = view.words
         assert (words[0], words[9], words[10]) == (int(value), 1, 0)
         assert view.is_owner_alive()
-        pidfd = os.pidfd_open(owner.pid)
+        pidfd = ctypes.CDLL(None).syscall(PIDFD_OPEN, owner.pid, 0)
         owner.kill()
         if is_reaped:
             ctypes.CDLL(None).syscall(PROCESS_MRELEASE, pidfd, 0)
