@@ -34,7 +34,9 @@ async def run_forever(link: ServiceLink, host: str) -> None:
     while True:
         try:
             await api.report(report_of(state))
-            state = await api.poll_desired_state(state.version, HEARTBEAT_S)
+            reply = await api.poll_desired_state(state.version, HEARTBEAT_S)
+            if reply.version != state.version:  # After a timeout, the reply has only the version.
+                state = reply
         except RingstackError as error:
             log.warning("failed to exchange the network state: %s", error.message)
             await asyncio.sleep(RETRY_S)
