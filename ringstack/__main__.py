@@ -24,7 +24,7 @@ UNSUPPORTED = (
 def _hides_our_packages(entry: str) -> bool:
     """Return True if an import directory has a foreign module with the name of one of ours."""
     directory = Path(entry).resolve()
-    if directory == Path(__file__).parent.parent.resolve():
+    if os.access(directory / "ringstack" / "__init__.py", os.F_OK):
         return False
     specs = (PathFinder.find_spec(name, [str(directory)]) for name in PACKAGES)
     return any(spec is not None and spec.origin is not None for spec in specs)
