@@ -11,6 +11,7 @@ import ctypes
 import os
 import signal
 import sys
+from pathlib import Path
 
 PARENT = "RINGSTACK_PARENT"  # Environment variable with the supervisor's PID.
 LISTEN_FD = "RINGSTACK_LISTEN_FD"  # Descriptor of the listening socket shared by proxies.
@@ -23,3 +24,12 @@ def exit_with_parent(parent: str | None, number: int = signal.SIGTERM) -> None:
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, number)
     if parent is not None and os.getppid() != int(parent):
         sys.exit("the parent process has exited")
+
+
+def start_time_of(pid: int) -> str:
+    """Return the start time of a process, which a reused PID does not share, or "" if it ended."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2].split()
+    except OSError:
+        return ""
+    return "" if fields[0] == b"Z" else fields[19].decode()

@@ -12,8 +12,9 @@ from pathlib import Path
 import click
 
 from core.errors import NotFound, Unavailable
-from core.installation import SUPERVISOR_MODULES, Installation
+from core.installation import Installation
 from core.runtime.netns import host_namespace, list_namespaces
+from core.runtime.parent_death import start_time_of
 from ringstack.apid.operate.processes import helper_processes
 from ringstack.apid.services import runs_guests
 from ringstack.cli.options import data_option
@@ -69,13 +70,15 @@ def clean_up_leftovers(installation: Installation) -> None:
 
 def stop(installation: Installation, pid: int) -> None:
     """Signal the supervisor to stop and wait for it, or raise Unavailable on timeout."""
+    start_time = start_time_of(pid)
     with contextlib.suppress(ProcessLookupError):  # The process was already exiting.
         os.kill(pid, signal.SIGCONT)  # A stopped process cannot handle SIGTERM.
         os.kill(pid, signal.SIGTERM)
     started = time.monotonic()
     notice_done = False
-    # Wait for the process to exit, so that the disk can be unmounted.
-    while installation.process_runs(pid, *SUPERVISOR_MODULES):
+    # Wait for the process to exit, so that the disk can be unmounted. Its command line
+    # disappears before its files are closed.
+    while start_time and start_time_of(pid) == start_time:
         elapsed_s = time.monotonic() - started
         if elapsed_s > PROGRESS_NOTICE_S and not notice_done:
             with contextlib.suppress(NotFound):  # A test cloud deletes its directory.

@@ -18,6 +18,7 @@ import click
 
 from core.errors import Refused, Unavailable, describe
 from core.installation import TEST_CLOUD_MODULE, Installation
+from core.runtime.parent_death import start_time_of
 from ringstack.cli.options import credentials_option
 from ringstack.testing import directory
 
@@ -26,15 +27,6 @@ PORT = click.IntRange(0, 65535)
 format_option = click.option(
     "--format", "form", type=click.Choice(["json", "sh"]), default="json", show_default=True
 )
-
-
-def start_time_of(pid: int) -> str:
-    """Return the start time of a process, which a reused PID does not share, or "" if it ended."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")[2].split()
-    except OSError:
-        return ""
-    return "" if fields[0] == b"Z" else fields[19].decode()
 
 
 def print_credentials(description: dict[str, Any], form: str) -> None:

@@ -19,7 +19,8 @@ from typing import Any
 
 from core.errors import RingstackError
 from core.installation import Installation
-from ringstack.cli.testing.command import print_credentials, start_time_of
+from core.runtime.parent_death import start_time_of
+from ringstack.cli.testing.command import print_credentials
 
 CHECK_S = 0.2
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
