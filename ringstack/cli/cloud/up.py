@@ -101,7 +101,7 @@ SETTING_BY_OPTION = {
     envvar="RINGSTACK_FORCE_SERVICES",  # For a cloud that only systemd starts.
     hidden=True,  # The error that calls for this option names it.
 )
-@click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one per device]")
+@click.option("--objectd-count", type=click.IntRange(1, 64), hidden=True)  # See the settings.
 @click.option(
     "--proxies",
     type=click.IntRange(1, 64),

@@ -31,12 +31,20 @@ from tests.unit.ringstack.noded.cluster import create_primary
 DRAFT = rings.draft(rings.devices(1, 3, 1), widths=(3,))
 EPOCH = build(DRAFT, None).epoch
 SECRETS = Secrets(b"k", b"t", "a", "s", "u", "k", "account")
-OPERATOR_WRITTEN_CLASSES = {"Config", "Provider", "_Providers"}  # And all in core/settings/.
+OPERATOR_WRITTEN_CLASSES = {
+    "Initial",
+    "Admin",
+    "Bucket",
+    "User",
+    "Config",
+    "Provider",
+    "_Providers",
+}  # And all in core/settings/.
 NODE_LOCAL_CLASSES = {"Served"}
 # An unknown field of these classes could be a restriction, so an older node must deny access.
 FAIL_CLOSED_CLASSES = {"ScopedKey"}
 # JSON attributes of SQS and SNS that a client submits. An unknown field must not be ignored.
-CLIENT_WRITTEN_CLASSES = {"_AllowPolicy", "_RedrivePolicy", "_Section"}
+CLIENT_WRITTEN_CLASSES = {"Rule", "_NewProject", "_AllowPolicy", "_RedrivePolicy", "_Section"}
 
 
 def with_extra_fields(document: Any) -> Any:
