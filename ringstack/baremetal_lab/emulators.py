@@ -32,7 +32,7 @@ REQUIREMENTS = """
     click==8.5.1 cryptography==51.0.1 Flask==3.1.3 idna==3.22 itsdangerous==2.2.0 Jinja2==3.1.6
     MarkupSafe==3.0.4 pbr==7.1.3 pycparser==3.12 pyghmi==1.6.20 python-dateutil==4.0.0
     requests==2.34.2 sushy-tools==2.2.0 tenacity==9.2.1 tzdata==2026.6 urllib3==2.8.1
-    virtualbmc==3.3.0 WebOb==1.8.11 Werkzeug==3.1.9
+    virtualbmc==3.3.0 WebOb==1.8.11 Werkzeug==3.1.9 legacy-cgi==2.6.4
 """
 ENVIRONMENT = CACHE / f"lab-{hashlib.sha256(REQUIREMENTS.encode()).hexdigest()[:12]}"
 SEABIOS = "/usr/share/seabios/bios-256k.bin"
