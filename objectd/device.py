@@ -35,6 +35,7 @@ from objectd.index import rows
 from objectd.index.blob_row import apply_blob, apply_drop
 from objectd.index.interface import BAD_ROW, LOST_LOG, REBUILD_CODES, Index
 from objectd.index.register_row import apply_register
+from objectd.index.snapshot import purge_saved_rows
 from objectd.indexed_log import IndexedLog
 from objectd.log import record as records
 from objectd.log.hints import HintedRecord, hint_path, read_hint
@@ -84,6 +85,7 @@ class Device(IndexedLog):
         self._recovering = False
         # The index no longer follows the log, and only a restart repairs it.
         self._broken = False
+        self.is_closed = False
         # The index lacks a record that may already have been acknowledged.
         self.index_incomplete = False
         self.damage = DamageTracker(self)
@@ -178,6 +180,7 @@ class Device(IndexedLog):
             OSError: The disk failed.
         """
         self._recovering = True
+        self.set_snapshot(None)  # The index may have lost its saved rows.
         self.lost_regions.clear()
         segment, offset = self._load_index_metadata()
         if cut:
@@ -341,6 +344,8 @@ class Device(IndexedLog):
             return
         try:
             self.generation.purge()
+            if self.snapshot is None:
+                purge_saved_rows(self.index)
             self.write_counters()
             self.index.commit()
             self._uncommitted = 0
@@ -382,6 +387,7 @@ class Device(IndexedLog):
     def _stop(self) -> None:
         """Stop all writes and commits until a restart, because the index has diverged."""
         self._broken = True
+        self.set_snapshot(None)
         self.changes.revoke()
         self.log.failed = OSError(errno.EIO, "the index has diverged from the log")
 
@@ -566,7 +572,9 @@ class Device(IndexedLog):
 
     def close(self, *, clean: bool) -> None:
         """Commit the index and close the device, releasing its lock last."""
+        self.is_closed = True
         self.changes.revoke()
+        self.set_snapshot(None)
         self.commit_index()
         if self.log.failed is not None:
             self._distrust_index()

@@ -23,6 +23,7 @@ from objectd.index.interface import Index
 from objectd.index.listing_gaps import ListingGaps
 from objectd.index.range_stats import RangeStats
 from objectd.index.rows import BlobRow, RegisterRow, StatsRow
+from objectd.index.snapshot import Snapshot
 from objectd.index.tally_changes import TallyChanges
 from objectd.log import record as records
 from objectd.log.hints import hint_path
@@ -69,6 +70,14 @@ class IndexedLog(ABC):
         self.carried_state: dict[int, tuple[int, float]] = {}
         # Live bytes of each segment when its dead blobs were last punched out.
         self.live_at_last_punch: dict[int, int] = {}
+        self.snapshot: Snapshot | None = None
+
+    def set_snapshot(self, snapshot: Snapshot | None) -> None:
+        """End the current snapshot, if there is one, and start preserving rows for `snapshot`."""
+        if self.snapshot is not None:
+            self.snapshot.ended.set()
+        self.snapshot = snapshot
+        self._ranges.earlier = None if snapshot is None else snapshot.ranges
 
     @abstractmethod
     def write(

@@ -77,6 +77,8 @@ class Reclaim:
         """Remove a row from the index as if the name had never existed."""
         device = self._device
         key = rows.register_key(range_id, name)
+        if device.snapshot is not None:
+            device.snapshot.preserve(key, row)
         device.index.delete(key)
         if row.expires_s:
             device.index.delete(rows.expiry_key(row.expires_s, range_id, name))

@@ -23,6 +23,7 @@ class RangeStats:
         self._partition_of = partition_of
         self._rows: dict[bytes, StatsRow] = {}
         self._dirty: set[bytes] = set()
+        self.earlier: dict[bytes, StatsRow] | None = None  # Receives each row before it changes.
 
     def get(self, range_id: bytes) -> StatsRow:
         """Return the statistics of a range, or an empty row if it is unknown."""
@@ -33,6 +34,8 @@ class RangeStats:
 
     def put(self, range_id: bytes, row: StatsRow) -> None:
         """Replace the row of a range."""
+        if self.earlier is not None:
+            self.earlier.setdefault(range_id, self.get(range_id))
         self._rows[range_id] = row
         self._dirty.add(range_id)
 

@@ -36,6 +36,8 @@ def apply_register(
         if old.ballot == head.ballot and not body and scanned.header.body_bytes:
             return  # A damaged copy never replaces an intact one.
         device.account_segment(old.position, -1)
+        if device.snapshot is not None:
+            device.snapshot.preserve(key, old)
         if old.ballot < head.ballot:
             generation.save_replaced(old)
         if old.expires_s:

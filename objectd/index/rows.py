@@ -11,6 +11,7 @@ The first byte of a key selects its table:
 - `Q partition`: tally of ranges.
 - `G segment`: live bytes.
 - `M name`: device state.
+- `V snapshot R range name`: register row that was replaced during a backup.
 - `W generation number`: register row that was replaced during a sweep.
 
 LMDB keys are limited to 511 bytes and names may have 1,024, so a long name is truncated and its
@@ -38,6 +39,7 @@ STATS_TABLE = b"S"
 PIECE_TALLY_TABLE = b"P"
 RANGE_TALLY_TABLE = b"Q"
 SEGMENT_TABLE = b"G"
+SNAPSHOT_TABLE = b"V"
 REPLACED_TABLE = b"W"
 META_TABLE = b"M"
 FIRST_KEY, LAST_KEY = b"A", b"Z"  # All table prefixes lie between these.
@@ -276,6 +278,11 @@ def unpack_register(value: bytes) -> RegisterRow:
         value[start:middle],
         value[middle:],
     )
+
+
+def pack_position(segment: int, offset: int) -> bytes:
+    """Encode a log position as a register row does. The results sort like the positions."""
+    return struct.pack(">IQ", segment, offset)
 
 
 def peek_ballot(value: bytes) -> bytes:

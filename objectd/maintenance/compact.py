@@ -127,9 +127,13 @@ async def compact_once(device: Device, *, ratio_max: float = LIVE_RATIO_MAX) -> 
         return None
     segment = _next_broken_segment(device)
     if segment is None:
-        segment = choose_segment(
-            candidates(device), ratio_max=ratio_max, budget_bytes=_copy_budget_bytes(device)
+        choose = partial(
+            choose_segment, ratio_max=ratio_max, budget_bytes=_copy_budget_bytes(device)
         )
+        segment = choose(sealed := candidates(device))
+        if segment is not None and (snapshot := device.snapshot) is not None:
+            snapshot.retains_space |= segment <= snapshot.position[0]
+            segment = choose([each for each in sealed if each.segment > snapshot.position[0]])
     if segment is None:
         return None
     try:
@@ -205,8 +209,8 @@ async def compact_segment(device: Device, segment: int) -> None:
 
 def _next_broken_segment(device: Device) -> int | None:
     """Return a segment with broken record boundaries that is due for salvage."""
-    if device.generation.pinned_segments:
-        return None  # A sweep needs the old records to stay in place.
+    if device.generation.pinned_segments or device.snapshot is not None:
+        return None  # A sweep or a backup needs the old records to stay in place.
     for number in sorted(device.damage.broken_segments):
         if number == device.log.active:
             device.log.roll()  # The segment is salvaged after the next write has sealed it.
@@ -297,7 +301,18 @@ async def _await_write(write: Callable[[Callable[[OSError | None], None]], None]
         raise error
 
 
+async def _wait_for_snapshot(device: Device, segment: int) -> None:
+    """Wait for a snapshot that was taken while the segment was being compacted.
+
+    A snapshot that is taken from now on has no record in that segment.
+    """
+    if (snapshot := device.snapshot) is not None and segment <= snapshot.position[0]:
+        snapshot.retains_space = True
+        await snapshot.ended.wait()
+
+
 async def _remove_segment(device: Device, segment: int) -> None:
+    await _wait_for_snapshot(device, segment)
     # Another disk may now be mounted here, with segments of the same names.
     device.log.require_directory()
     await device.env.offload(partial(device.write_segment_list, without=segment))

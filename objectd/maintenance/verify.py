@@ -219,7 +219,7 @@ def differences(old: Index, new: Index, generation: int) -> Iterator[str]:
 
 def _comparable_entries(index: Index, generation: int) -> Iterator[tuple[bytes, bytes]]:
     for key, value in index.scan(b"A", b"Z"):
-        if key.startswith(UNCOMPARED) or key[:1] == rows.REPLACED_TABLE:
+        if key.startswith(UNCOMPARED) or key[:1] in {rows.REPLACED_TABLE, rows.SNAPSHOT_TABLE}:
             continue
         if key[:1] == rows.BLOB_TABLE:
             row = rows.unpack_blob(value)

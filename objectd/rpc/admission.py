@@ -11,7 +11,7 @@ from core.errors import Corrupt
 from core.limits import MIB
 from core.rpc.frame import Frame
 from core.rpc.link import ReplySink
-from objectd import change_wire, maintenance_wire, wire
+from objectd import change_wire, maintenance_wire, snapshot_wire, wire
 from objectd.device import FULL_RESERVE_BYTES, Device
 from objectd.index.interface import BAD_ROW
 from objectd.index.rows import RegisterRow
@@ -36,6 +36,7 @@ _VOTES = frozenset(
         wire.SCAN,
         wire.READ_MANY,
         wire.COUNTERS,
+        *snapshot_wire.OPERATIONS,
     }
 )
 

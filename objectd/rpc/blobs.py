@@ -10,6 +10,7 @@ import contextlib
 import errno
 import logging
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any
 
 from core.checksum import blocks_around, sums_match
@@ -255,13 +256,7 @@ class BlobCalls:
         if message.below >= max(1, device.generation.number):
             connection.reply(call, wire.BAD)
             return
-        stored_blobs = [blob for blob in message.blobs if device.has_any_piece(blob)]
-        if message.below:
-            stored_blobs = device.generation.droppable(stored_blobs, message.below)
-        if not stored_blobs:
-            connection.reply(call, wire.OK)
-            return
-        device.write_drop(stored_blobs, lambda error: connection.reply(call, status_of(error)))
+        _drop(device, message, lambda error: connection.reply(call, status_of(error)))
 
     def _drop_pieces(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         """Drop fragments that are now stored where the ring assigns them.
@@ -285,6 +280,22 @@ class BlobCalls:
         device.write_drop_pieces(
             stored_pieces, lambda error: connection.reply(call, status_of(error))
         )
+
+
+def _drop(device: Device, message: wire.DropBlobs, done: Callable[[OSError | None], None]) -> None:
+    """Delete blobs. During a backup, the request is repeated when the snapshot has ended."""
+    blobs = [blob for blob in message.blobs if device.has_any_piece(blob)]
+    if message.below:
+        blobs = device.generation.droppable(blobs, message.below)
+    if not blobs:
+        done(None)
+    elif device.snapshot is None:
+        device.write_drop(blobs, done)
+    else:
+        # If the deferred write fails, the sweep deletes the blobs.
+        later = partial(_drop, device, wire.DropBlobs(blobs, message.below), lambda _: None)
+        device.snapshot.defer_drop(later, len(blobs))
+        done(None)
 
 
 def _encode_location(device: Device, message: wire.PutBlob) -> bytes:

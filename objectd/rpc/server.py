@@ -11,6 +11,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
@@ -31,6 +32,7 @@ from objectd.rpc.reclaim import ReclaimCalls
 from objectd.rpc.registers import RegisterCalls
 from objectd.rpc.retired import RetiredRanges
 from objectd.rpc.ring import RingCalls
+from objectd.rpc.snapshot import SnapshotCalls
 from objectd.rpc.split import SplitCalls
 from objectd.rpc.sweep import SweepCalls
 
@@ -63,7 +65,9 @@ class ObjectServer:
         self.ring = RingCalls(self.frames, self.devices, placement, self._writing.keys, self._spawn)
         self._retired = RetiredRanges(self._spawn)
         registers = RegisterCalls(self.ring, self._writing, self._spawn, self._retired)
+        self._snapshots = SnapshotCalls(self._spawn)
         self._operations: dict[int, Operation] = {
+            **self._snapshots.operations,
             **registers.operations,
             **RangeCalls(self.ring, registers, self._spawn).operations,
             **SplitCalls(self.ring, registers, self._spawn).operations,
@@ -109,6 +113,10 @@ class ObjectServer:
                 process_handler(connection, call)
                 return
             assert operation is not None
+            pause = self._snapshots.pauses.get(call.device)
+            if pause is not None and call.operation not in self._snapshots.operations:
+                pause.calls.append(partial(self.handle, connection, call))
+                return
             device = self.devices.get(call.device)
             if device is None or may_lack_state(device, call):
                 connection.reply(call, wire.FAILED)

@@ -110,7 +110,7 @@ async def _send_records(
             records.append(split_wire.Record(wire.ReplicaState(), b""))
             continue
         try:
-            body = await _body_of(device, row)
+            body = await read_body(device, row)
         except (OSError, Corrupt):  # Compaction may have moved the record. The scrub finds damage.
             connection.reply(call, wire.FAILED)
             return
@@ -123,7 +123,8 @@ async def _send_records(
     connection.reply(call, wire.OK, _range_head(fence), wire.encode(records))
 
 
-async def _body_of(device: Device, row: RegisterRow) -> bytes:
+async def read_body(device: Device, row: RegisterRow) -> bytes:
+    """Return the unverified body of a register, or raise OSError or Corrupt."""
     if len(row.summary) + len(row.meta) == row.total_body_bytes:
         return row.summary + row.meta
     location = row.position.segment, row.body_offset, row.total_body_bytes
