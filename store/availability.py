@@ -21,6 +21,13 @@ def available_fraction(epoch: Epoch, connected: Collection[int]) -> float:
     return reached / len(partitions)
 
 
+def is_fully_available(epoch: Epoch, connected: Collection[int]) -> bool:
+    """Return True if every partition has a majority of its replicas among these device IDs."""
+    return all(device.id in connected for device in epoch.devices) or all(
+        _has_majority(epoch, partition, connected) for partition in range(epoch.part_count)
+    )
+
+
 def _has_majority(epoch: Epoch, partition: int, connected: Collection[int]) -> bool:
     """Return True if every replica set has a connected majority.
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -29,3 +29,15 @@ async def map_concurrently(
     except BaseExceptionGroup as failures:
         raise failures.exceptions[0] from None
     return [task.result() for task in tasks]
+
+
+async def run_concurrently(jobs: AsyncIterator[Coroutine[None, None, None]], limit: int) -> None:
+    """Run the coroutines of a stream, `limit` at a time. The first failure is raised."""
+    slots = asyncio.Semaphore(limit - 1)
+    try:
+        async with asyncio.TaskGroup() as group:
+            async for job in jobs:
+                group.create_task(job).add_done_callback(lambda _: slots.release())
+                await slots.acquire()
+    except BaseExceptionGroup as failures:
+        raise failures.exceptions[0] from None

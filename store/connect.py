@@ -14,6 +14,7 @@ from core.format_record import read_formats
 from core.installation import Installation
 from core.rpc.mtls import Trust
 from ring.device import Device
+from ring.epoch import Epoch
 from ring.local import objectd_name
 from ring.store import RingStore
 from store.cluster import Cluster
@@ -21,6 +22,14 @@ from store.cluster import Cluster
 log = logging.getLogger("ringstack.cluster")
 
 RING_POLL_S = 1.0
+
+
+def ring_of(installation: Installation) -> Epoch:
+    """Return the newest valid ring of a machine, or raise Corrupt."""
+    epoch = RingStore(installation.ring).current()
+    if epoch is None:
+        raise Corrupt("NoRing", f"there is no valid ring in {installation.ring}")
+    return epoch
 
 
 def connect(installation: Installation, env: Env, *, background: bool = False) -> Cluster:
@@ -31,10 +40,7 @@ def connect(installation: Installation, env: Env, *, background: bool = False) -
     Raises:
         Corrupt: The machine has no valid ring.
     """
-    config = installation.config()
-    epoch = RingStore(installation.ring).current()
-    if epoch is None:
-        raise Corrupt("NoRing", f"there is no valid ring in {installation.ring}")
+    config, epoch = installation.config(), ring_of(installation)
 
     def address_of(device: Device) -> str:
         if device.node == config.node:

@@ -187,12 +187,7 @@ class StoreObjects:
         await self._store.put_object(where, _single_chunk(body), finish, check=check)
 
     async def find(self, volume: str, name: str) -> VolumeObject:
-        stored = await self._store.get_object(ObjectName(self._account, volume, name))
-        record = stored.record
-        inline = None if record.manifest else stored.inline
-        mark = record.content_type.removeprefix(_MARK)
-        handle = None if inline is not None else stored
-        return VolumeObject(volume, name, record.body_size, mark, record.etag, inline, handle)
+        return volume_object(await self._store.get_object(ObjectName(self._account, volume, name)))
 
     async def read(self, piece: VolumeObject, start: int, length: int) -> bytes | memoryview:
         if piece.inline is not None:
@@ -230,6 +225,15 @@ class StoreObjects:
         query = ListQuery(prefix=prefix, marker=after, limit=limit)
         page = await self._store.list_objects(self._account, volume, query)
         return [row.name for row in page.rows]
+
+
+def volume_object(stored: StoredObject) -> VolumeObject:
+    """Return the volume engine's view of an object."""
+    (_, volume, name, _), record = stored.where, stored.record
+    inline = None if record.manifest else stored.inline
+    mark = record.content_type.removeprefix(_MARK)
+    handle = None if inline is not None else stored
+    return VolumeObject(volume, name, record.body_size, mark, record.etag, inline, handle)
 
 
 async def _single_chunk(body: bytes) -> AsyncIterator[bytes]:

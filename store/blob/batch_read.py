@@ -40,6 +40,7 @@ async def read_byte_ranges(
     byte_ranges: Sequence[ByteRange],
     source_of: Callable[[Extent], ReadSource | None],
     on_timeout: Callable[[Target], None],
+    timeout_s: float = TIMEOUT_S,
 ) -> list[bytes | None]:
     """Return the verified bytes of each range, or None where the batch read failed.
 
@@ -61,7 +62,7 @@ async def read_byte_ranges(
             call = open_calls[source.target.device] = _BatchCall(source.target, on_timeout)
             calls.append(call)
         call.add(number, byte_range, source.piece)
-    await asyncio.gather(*(call.run(results) for call in calls))
+    await asyncio.gather(*(call.run(results, timeout_s) for call in calls))
     return results
 
 
@@ -82,11 +83,11 @@ class _BatchCall:
         self._pieces.append((extent.blob, piece, extent.start + start, length))
         self.byte_count += length
 
-    async def run(self, results: list[bytes | None]) -> None:
+    async def run(self, results: list[bytes | None], timeout_s: float) -> None:
         """Send the request and store each verified range in its slot in `results`."""
         target, head = self._target, wire.encode(wire.GetByteRanges(self._pieces))
         try:
-            async with asyncio.timeout(TIMEOUT_S):
+            async with asyncio.timeout(timeout_s):
                 frame = await target.bulk.request(wire.GET_BYTE_RANGES, target.device, head)
         except TimeoutError:
             self._on_timeout(target)

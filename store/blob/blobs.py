@@ -23,6 +23,7 @@ from core.errors import Full, RingstackError, Unavailable
 from core.rpc.frame import Frame
 from objectd import maintenance_wire, wire
 from ring.policy import Policy
+from store.blob.batch_read import TIMEOUT_S as BATCH_TIMEOUT_S
 from store.blob.batch_read import ByteRange, ReadSource, read_byte_ranges
 from store.blob.erasure import codec_of
 from store.blob.erasure_read import CodedReader, preference_key
@@ -297,6 +298,15 @@ class Blobs:
         """
         results = await self._read_local_ranges(byte_ranges)
         missing = [number for number, data in enumerate(results) if data is None]
+        answers = await self.read_from_devices([byte_ranges[number] for number in missing])
+        for number, data in zip(missing, answers, strict=True):
+            results[number] = data
+        return results
+
+    async def read_from_devices(
+        self, byte_ranges: Sequence[ByteRange], timeout_s: float = BATCH_TIMEOUT_S
+    ) -> list[bytes | None]:
+        """Do the same as `read_byte_ranges` for blobs that will not be read again."""
 
         def copy_of(extent: Extent) -> ReadSource | None:
             policy = self._cluster.policies[extent.policy]
@@ -308,10 +318,7 @@ class Blobs:
         def late(target: Target) -> None:
             self._health.mark_slow(target.device, asyncio.get_running_loop().time())
 
-        answers = await read_byte_ranges([byte_ranges[number] for number in missing], copy_of, late)
-        for number, data in zip(missing, answers, strict=True):
-            results[number] = data
-        return results
+        return await read_byte_ranges(byte_ranges, copy_of, late, timeout_s)
 
     async def _read_local_ranges(self, byte_ranges: Sequence[ByteRange]) -> list[Buffer | None]:
         """Read the ranges that are available locally, with None for the others."""
