@@ -127,7 +127,8 @@ async def open_service(context: ServiceContext) -> Service:
     await bootstrap(service, plan)
     await register_services(service, plan)
     # Several nodes may serve one catalog, each at a different address.
-    if is_single_node(installation, context.config):
+    # A restored cloud must never direct its clients to the original.
+    if is_single_node(installation, context.config) or context.config.backup.recovery:
         await update_endpoint_address(service, plan, context.config.former)
     if service.node_config is not None:
         await mark_default_endpoints(service, plan, service.node_config)

@@ -83,7 +83,7 @@ def _open_chunks(context: ServiceContext) -> Chunks:
     """Return the backup storage: the cloud's object store, or a configured target."""
     target = context.config.block_storage.backup_target
     if target is not None:
-        return S3Chunks(context.env, target)
+        return S3Chunks(context.env, target, effects=context.outside_effects)
     url = local_url(context.config, context.config.object_port)
     return SwiftChunks(url, context.require(IdentityAPI).tokens)
 

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from authd.identity_api import IdentityAPI
 from blockd.volume_api import VolumeAPI
 from computed.api.discovery import Discovery
 from computed.api.resources import RESOURCES, with_faults
 from computed.console_proxy import ConsoleProxy
 from computed.db import consoles, hosts, servers
+from computed.evacuation import lost_site
 from computed.hostsync.agent_client import AgentClient
 from computed.migrations import SCHEMA
 from computed.placement import app as placement
@@ -91,6 +94,8 @@ async def open_service(context: ServiceContext) -> Service:
     context.provide(Service, service)
     subscribe(service, context.callbacks)
     context.handlers[consoles.PATH] = ConsoleProxy(service, identity.revoked.revoked).handle
+    if await lost_site.lost_hosts(service):
+        context.loops.append(partial(lost_site.place_servers_forever, service))
     nodes = context.find(ClusterNodes)
     if nodes is not None and context.config.compute.automatic_evacuation:
         from computed.evacuation.monitor import EvacuationMonitor  # Only clusters need it.

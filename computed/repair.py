@@ -17,6 +17,7 @@ from core.sql.database import Connection, after_commit
 
 JOBS = servers.JOBS
 DELETE_S = 3600
+LOST_SITE = "The cloud was restored on other machines."  # The `disabled_reason` of an old host.
 
 
 async def sync_interface(db: Connection, service: Service, finding: Finding) -> None:

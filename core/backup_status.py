@@ -9,14 +9,16 @@ import msgspec
 from core.clock_skew import SKEW_MAX_S
 from core.decoding import DECODE_ERRORS
 from core.installation import Config, Installation
-from core.real import make_directory, write_durably
+from core.real import locked_file, make_directory, write_durably
 
 DIRECTORY = "backup"  # In the data directory.
 STATUS_FILE = "status.json"
 UNCHECKED_RESTORE = "unchecked-restore"  # Exists from a restore until `ringstack check cloud`.
 # The destinations of an archive. `FILE` is `ringstack backup create --output`.
 STORE, LOCAL_DIRECTORY, S3, FILE = "store", "directory", "s3", "file"
-EXTERNAL = (LOCAL_DIRECTORY, S3, FILE)
+REPOSITORY = "repository"  # The destination of a backup of all data.
+EXTERNAL = (LOCAL_DIRECTORY, S3, FILE, REPOSITORY)
+PROGRESS_FILE = "backup-progress"  # In the `run` directory, while a backup of all data is running.
 
 
 class Copy(msgspec.Struct, frozen=True):
@@ -25,6 +27,9 @@ class Copy(msgspec.Struct, frozen=True):
     `keys_digest` identifies the encryption keys and the recovery key at the time of the backup.
     `directory` is the value of `backup.directory` for a copy there, unless an older release wrote
     it. `is_on_data_disk` is True if that directory was on the data directory's file system.
+
+    For a repository, `directory` is its location and `size_bytes` the bytes sent. `excluded` has
+    the omitted projects and buckets, and `unreadable_count` the records whose data was lost.
     """
 
     name: str
@@ -33,6 +38,8 @@ class Copy(msgspec.Struct, frozen=True):
     keys_digest: str
     directory: str = ""
     is_on_data_disk: bool = False
+    excluded: tuple[str, ...] = ()
+    unreadable_count: int = 0
 
 
 class BackupStatus(msgspec.Struct, frozen=True):
@@ -107,7 +114,30 @@ def adopt_copies(installation: Installation, other: BackupStatus, now_us: int) -
         write_status(installation, BackupStatus(status.copies | newer, errors, status.state_digest))
 
 
+def record_result(
+    installation: Installation,
+    copies: dict[str, Copy],
+    errors: dict[str, str],
+    state_digest: str | None = None,
+) -> None:
+    """Record the results at some destinations, and keep those of the others. Raises OSError."""
+    make_directory(backup_directory(installation))
+    with locked_file(backup_directory(installation) / "status.lock"):
+        status, config = read_status(installation), installation.config()
+        in_use = {*configured_kinds(config), *([REPOSITORY] if config.backup.repository else [])}
+        kept = {kind: text for kind, text in status.errors.items() if kind in in_use - set(copies)}
+        state = status.state_digest if state_digest is None else state_digest
+        write_status(installation, BackupStatus(status.copies | copies, kept | errors, state))
+
+
 def record_failure(installation: Installation, message: str) -> None:
-    """Record that a backup failed at every destination, or raise OSError."""
-    errors = dict.fromkeys(configured_kinds(installation.config()), message)
-    write_status(installation, BackupStatus(read_status(installation).copies, errors))
+    """Record that an archive has reached none of its destinations, or raise OSError."""
+    record_result(
+        installation, {}, dict.fromkeys(configured_kinds(installation.config()), message), ""
+    )
+
+
+def repository_copy(status: BackupStatus, config: Config) -> Copy | None:
+    """Return the last complete backup in the repository that is configured now, if there is one."""
+    copy = status.copies.get(REPOSITORY)
+    return copy if copy is not None and copy.directory == config.backup.repository else None

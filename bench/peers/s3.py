@@ -167,6 +167,7 @@ class MinioPeer(S3Peer):
     version_pattern = r"RELEASE\.[\d-]+"
     layout = "Erasure code 2+2 on four drives"
     syncs = "Data and metadata files, but not renames or deletions."
+    listen = LOOPBACK
 
     def start(self) -> None:
         self.directory.mkdir(parents=True)
@@ -180,7 +181,7 @@ class MinioPeer(S3Peer):
             "MINIO_CALLHOME_ENABLE": "off",
         }
         drives = f"{self.directory}/drive{{1...4}}"
-        address = f"{LOOPBACK}:{self.port}"
+        address = f"{self.listen}:{self.port}"
         self._spawn("server", "--quiet", "--address", address, drives, variables=variables)
         self._wait_for_port(self.port)
 

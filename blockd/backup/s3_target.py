@@ -14,6 +14,7 @@ from core.env import Env
 from core.errors import Unavailable
 from core.http.client import BODY_BYTES_MAX, TIMEOUT_S, Reply
 from core.http.external_client import ExternalClient
+from core.outside_effects import OutsideEffects
 from core.settings.block_storage import BackupTarget
 
 NAMES_MAX = 1000
@@ -34,7 +35,9 @@ class S3Chunks:
         *,
         timeout_s: float = TIMEOUT_S,
         size_max: int = BODY_BYTES_MAX,
+        effects: OutsideEffects | None = None,
     ) -> None:
+        self._effects = effects or OutsideEffects()
         self._env = env
         self._timeout_s, self._size_max = timeout_s, size_max
         self._client = ExternalClient(target.endpoint.rstrip("/"))
@@ -45,6 +48,8 @@ class S3Chunks:
     async def _call(
         self, method: str, key: str, body: bytes = b"", query: dict[str, str] | None = None
     ) -> Reply:
+        if method != "GET":
+            self._effects.check("writing to the backup target")
         path, pairs = path_of(self._bucket, key), canonical_query((query or {}).items())
         headers = headers_for(
             self._account,

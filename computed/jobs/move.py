@@ -218,7 +218,15 @@ async def evacuate(service: Service, job_row: JobRow) -> Finish:
 
     async def finish(db: Connection) -> None:
         await set_status(db, service, params["migration_id"], "done")
-        await finish_action(job, db, vm_state, launched_us=service.now_us(), fault=None)
+        # Only the restore of a cloud evacuates a rescued server.
+        is_rescued = params["was"] == states.RESCUED
+        await finish_action(
+            job,
+            db,
+            states.RESCUED if is_rescued else vm_state,
+            launched_us=service.now_us(),
+            fault=None,
+        )
 
     return finish
 

@@ -38,7 +38,11 @@ HEADERS = {"User-Agent": "ringstack", "Accept-Encoding": "identity"}
 
 @contextlib.asynccontextmanager
 async def _request(
-    method: str, url: str, headers: Mapping[str, str], body: bytes | None, **options: Any
+    method: str,
+    url: str,
+    headers: Mapping[str, str],
+    body: bytes | AsyncIterator[bytes] | None,
+    **options: Any,
 ) -> AsyncIterator[ClientResponse]:
     """Send one request on a new connection, using `url` without re-encoding it.
 
@@ -138,7 +142,7 @@ class ExternalClient:
         self,
         method: str,
         path: str,
-        body: bytes | None = None,
+        body: bytes | AsyncIterator[bytes] | None = None,
         *,
         headers: Mapping[str, str],
         timeout_s: float = TIMEOUT_S,

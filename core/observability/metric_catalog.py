@@ -79,8 +79,8 @@ CERTIFICATE_EXPIRY = _node.gauge(
 )
 BACKUP_TIME = _node.gauge(
     "backup_last_success_timestamp_seconds",
-    "Unix time of the newest backup archive, or 0 if there is none. The location is store (the "
-    "cloud's own object store) or external. Only the primary node reports it.",
+    "Unix time of the newest backup, or 0 if there is none. The location is store (the cloud's "
+    "own object store), external, or repository (all data). Only the primary node reports it.",
     "location",
 )
 BACKUP_INTERVAL = _node.gauge(

@@ -14,6 +14,7 @@ from core.http.server import Handler
 from core.installation import Config, Installation, Secrets
 from core.jobs.queue import JobQueue
 from core.observability.metric_catalog import Sample
+from core.outside_effects import OutsideEffects
 from core.sql.callbacks import Callbacks
 from core.sql.database import Database
 
@@ -77,6 +78,11 @@ class ServiceContext:
         """Create a `BaseService`. The further arguments are the fields that its subclass adds."""
         policy = self.policy(policy_file)
         return service_class(self.env, self.database, policy, self.config.node, *args, **kwargs)
+
+    @property
+    def outside_effects(self) -> OutsideEffects:
+        """The guard that a service must check before it acts on anything outside the cloud."""
+        return OutsideEffects.of(self.installation, self.config)
 
     def policy(self, file: PolicyFile) -> Policy:
         """Return the policy that consists of the default rules and the operator's overrides."""

@@ -367,5 +367,5 @@ groups:
           summary: >-
             There is no recent backup in the location {{ $labels.location }}.
           remedy: >-
-            Run `ringstack doctor` on {{ $labels.node }}. For an external copy, set backup.directory
-            or backup.s3_endpoint.
+            Run `ringstack doctor` on {{ $labels.node }}. For an external copy, set backup.repository.
+            Only that location holds objects and volumes, in addition to the database and the keys.

@@ -62,6 +62,8 @@ class EncryptionEnvelope(msgspec.Struct, array_like=True, frozen=True):
     sealed: bytes
     layout: Layout = Layout()
     hidden: bytes = b""  # Attributes that would reveal information about the plaintext.
+    # The associated data of the customer key's wrapping, if a restore has renamed the object.
+    customer_binding: bytes = b""
 
     @property
     def method(self) -> Method:

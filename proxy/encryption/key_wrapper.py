@@ -79,6 +79,25 @@ class KeyWrapper:
 
         return attributes_of
 
+    async def renamed(
+        self, attributes: dict[str, str], old: ObjectName, new: ObjectName
+    ) -> dict[str, str]:
+        """Return an object's stored attributes for another name. No customer key is needed.
+
+        The errors are those of `unwrap_secret`.
+        """
+        if (before := envelope.envelope_of(attributes)) is None or old == new:
+            return attributes
+        keys, secret = await self.master_keys(before.method), await self.unwrap_secret(old, before)
+        hidden = await self.hidden_attributes(old, before) if before.hidden else {}
+        encode = self.attribute_encoder(keys, new, before.method, secret, before.layout)
+        attributes = encode(attributes | hidden)
+        if before.kind == CUSTOMER and (after := envelope.envelope_of(attributes)) is not None:
+            binding = before.customer_binding or customer_key_binding(old)
+            after = msgspec.structs.replace(after, customer_binding=binding)
+            attributes[envelope.ATTRIBUTE] = envelope.encode_envelope(after)
+        return attributes
+
     async def hidden_attributes(
         self, where: ObjectName, object_envelope: EncryptionEnvelope
     ) -> dict[str, str]:
@@ -109,7 +128,8 @@ class KeyWrapper:
         if object_envelope.kind == CUSTOMER:
             if not customer_key:
                 raise key_required()
-            unwrapped = key_wrap.unwrap(customer_key, secret, customer_key_binding(where))
+            binding = object_envelope.customer_binding or customer_key_binding(where)
+            unwrapped = key_wrap.unwrap(customer_key, secret, binding)
             if unwrapped is None:
                 raise Refused("WrongCustomerKey", "The object was encrypted with a different key.")
             secret = unwrapped

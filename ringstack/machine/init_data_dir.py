@@ -191,9 +191,13 @@ def install(
 
 
 def create_data_dir(
-    installation: Installation, config: Config, devices: tuple[str, ...], admin: Admin | None = None
+    installation: Installation,
+    config: Config,
+    devices: tuple[str, ...],
+    admin: Admin | None = None,
+    cloud_id: str = "",
 ) -> None:
-    """Create the data directory of a new cloud, with a new installation ID.
+    """Create the data directory of a new cloud, by default with a new installation ID.
 
     Raises:
         Refused: The region or devices are invalid.
@@ -215,7 +219,7 @@ def create_data_dir(
     installation.data.chmod(0o700)
     for directory in (installation.run, installation.logs, installation.ring):
         make_directory(directory)
-    config = msgspec.structs.replace(config, installation=secrets.token_hex(16))
+    config = msgspec.structs.replace(config, installation=cloud_id or secrets.token_hex(16))
     store = RingStore(installation.ring)
     with store.locked():
         if store.has_draft() or store.numbers():

@@ -19,13 +19,14 @@ from core.observability.metrics import Metrics
 from core.real import RealEnv
 from core.rpc.mtls import Trust
 from core.runtime import daemon
+from core.settings.backup import LOADING
 from proxy.notification.selection import record_events
 from proxy.s3 import storage_class
 from proxy.s3.operations.expiration import LifecycleWorker
 from ring.epoch import Epoch
 from ring.store import RingStore
 from ringstack.noded import device_cluster_record
-from ringstack.noded.backup.schedule import back_up_forever
+from ringstack.noded.backup.schedule import back_up_data_forever, back_up_forever
 from ringstack.noded.cluster_state.checkout import has_controllers
 from ringstack.noded.cluster_state.lease import Fence
 from ringstack.noded.cluster_state.settings.follower import follow_shared_settings
@@ -82,6 +83,8 @@ async def serve(data: Path) -> None:
     ports = {"metrics": await daemon.serve_metrics(metrics)}
 
     def is_sweeper() -> bool:
+        if config.backup.recovery == LOADING:
+            return False  # The restore has not written the records that reference its blobs yet.
         is_reachable = bool if sources.gossip is None else sources.gossip.is_reachable
         return sweep.sweeping_node(cluster.epoch, is_reachable) == config.node
 
@@ -128,6 +131,8 @@ def role_duties(env: Env, sources: NodeMetrics, store: ClusterStore, fence: Fenc
     yield conduct(sources.conductor)
     if hours := config.backup.interval_hours:
         yield back_up_forever(env, installation, hours)
+        if config.backup.repository:
+            yield back_up_data_forever(env, installation)
 
 
 async def join_cluster(env: Env, sources: NodeMetrics, trust: Trust, role: Role) -> Loops:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING
 
-from core.backup_status import STORE, read_status
+from core.backup_status import REPOSITORY, STORE, read_status, repository_copy
 from core.data_format import DATA_FORMAT
 from core.errors import RingstackError
 from core.http.server_certificate import certificate_expiry
@@ -108,5 +108,7 @@ class NodeMetrics:
         copies = {"external": status.newest_external}
         if interval_hours:
             copies["store"] = status.copies.get(STORE)
+        if self.config.backup.repository:
+            copies[REPOSITORY] = repository_copy(status, self.config)
         for location, copy in copies.items():
             yield catalog.BACKUP_TIME.sample(0 if copy is None else copy.created_us / 1e6, location)

@@ -111,6 +111,8 @@ class Table(NamedTuple):
 
 def plain(value: object) -> Any:
     """Return a value with lists and dicts in place of tuples and Structs."""
+    if isinstance(value, msgspec.Struct):  # The encoder may omit the defaults.
+        return {key: plain(field) for key, field in msgspec.structs.asdict(value).items()}
     return msgspec.json.decode(msgspec.json.encode(value))
 
 

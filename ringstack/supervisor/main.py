@@ -28,13 +28,14 @@ import msgspec
 from core.auth.identity_address import locate_identity_service
 from core.backup_status import UNCHECKED_RESTORE, backup_directory
 from core.errors import Conflict, RingstackError, describe
-from core.installation import Installation
+from core.installation import Config, Installation
 from core.observability import log as logs
 from core.real import write_durably
 from core.reserved_space import Ballast
 from core.runtime import daemon_log
 from core.runtime.daemon_state import STOPPED
 from core.runtime.parent_death import exit_with_parent
+from core.settings.backup import LOADING
 from ring.local import objectd_names
 from ring.store import RingStore
 from ringstack.apid.services import COMPUTE, SERVICES, disabled_services, runs_guests
@@ -379,7 +380,7 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
     runs_agents = runs_guests(config.without) and installation.separate_agents() is None
     if runs_agents and not compute_prerequisites.missing_reason(installation.data):
         specs += agent_specs(installation)
-    return _enabled(specs, config.without)
+    return _enabled(specs, config)
 
 
 def control_plane_specs(installation: Installation) -> list[DaemonSpec]:
@@ -401,11 +402,13 @@ def control_plane_specs(installation: Installation) -> list[DaemonSpec]:
         specs.append(spec("meterd", 1, meterd, late=True, stop_order=2))
     noded = ("ringstack.noded.main", "--data", data)
     specs.append(spec("noded", 1, noded, listens="metrics", late=True))
-    return _enabled(specs, config.without)
+    return _enabled(specs, config)
 
 
-def _enabled(specs: list[DaemonSpec], without: tuple[str, ...]) -> list[DaemonSpec]:
-    unused = {entry.daemon for entry in SERVICES if entry.name in without}
+def _enabled(specs: list[DaemonSpec], config: Config) -> list[DaemonSpec]:
+    if config.backup.recovery == LOADING:  # A service would act on the incomplete data.
+        return [spec for spec in specs if spec.name.startswith(("objectd-", "noded"))]
+    unused = {entry.daemon for entry in SERVICES if entry.name in config.without}
     return [spec for spec in specs if spec.name not in unused]
 
 

@@ -11,12 +11,14 @@ from pathlib import Path
 
 import pytest
 
+from bench.peers.s3 import MinioPeer
 from ringstack.machine.privileges import find_system_tools
 from tests.lifecycle.encryption_checks import wiretap
 from tests.lifecycle.lab import prepare_engine, prepare_machines, running_lab
 from tests.lifecycle.node import Node, clone_previous_release
 from tests.lifecycle.scenario import Scenario
 from tests.lifecycle.workloads.managed_guests import run_spark_job
+from tests.support import tool_install
 from tests.support.releases import ROOT
 
 # Every workload is verified after each of these stages.
@@ -28,6 +30,7 @@ STAGES = (
     Scenario.lose_first_node,
     Scenario.replace_first_node,
     Scenario.restore_cluster_and_add_project,
+    Scenario.lose_site,
 )
 
 
@@ -45,6 +48,7 @@ def run_life_cycle(
 
     report(f"build the releases and the images; logs go to {logs}")
     find_system_tools()
+    tool_install.program(MinioPeer.program, MinioPeer.package)
     base = prepare_machines()
     for source in (clone_previous_release(), ROOT):
         prepare_engine(source, "postgresql")

@@ -14,8 +14,10 @@ from tests.lifecycle.clients import TIMEOUT_S, Endpoint
 from tests.lifecycle.encryption_checks import check_impostor_is_rejected, check_tls
 from tests.lifecycle.lab import PUBLIC_BRIDGE, Lab
 from tests.lifecycle.node import DATA, DISK, Node
+from tests.lifecycle.off_site import check_one_moment, off_site_repository, write_load
 from tests.lifecycle.tenant import Tenant
 from tests.lifecycle.waiting import until
+from tests.lifecycle.workloads.networking import create_floating_ip
 from tests.lifecycle.workloads.servers import COMPUTE, SERVERS
 from tests.lifecycle.workloads.table import WORKLOADS
 
@@ -125,6 +127,66 @@ class Scenario:
         self._wait_until_healthy()
         # This release has not created most kinds of resource yet, and the sequences are restored.
         self._create_tenant("office", () if self._is_thorough else ("managed-guests", "database"))
+
+    def lose_site(self) -> None:
+        """Back up to MinIO under load, destroy all machines, and restore on one empty machine."""
+        self.check_consistency()
+        shop, old = self.tenants[0], self.nodes[-1]
+        with off_site_repository(self.lab.logs / "minio") as repository:
+            old.ringstack("config", "set", *repository, "backup.interval_hours", "0")
+            with write_load(shop.aws("s3")):
+                old.ringstack("backup", "create")
+            key = old.ringstack("backup", "key").encode()
+            for lost in list(self.nodes):
+                self.lab.destroy(lost)
+
+            node = self.lab.add_machine()
+            node.install(self._current)
+            # The new node takes the name of a lost one, as a rebuilt machine would.
+            node.ringstack(
+                "config",
+                "set",
+                "listen",
+                node.address,
+                "node",
+                old.name,
+                *NODE_SETTINGS,
+                *repository,
+            )
+            node.ringstack("backup", "restore-cloud", "--key-file", node.write_file(KEY_FILE, key))
+            node.start()
+            shop.connect(self._endpoints())
+            check_one_moment(shop.aws("s3"))
+            machine = f"{shop.state_of('baremetal')['path']}/management/boot_device"
+            assert "backup confirm" in shop.admin.request("GET", machine).text
+            node.ringstack("backup", "confirm", "--yes")
+            self._start_restored_servers(old.name)
+            self._restore_one_server(node)
+
+    def _start_restored_servers(self, host: str) -> None:
+        admin = self.tenants[0].admin
+
+        def servers() -> list[dict[str, str]]:
+            return list(admin.call("GET", f"{SERVERS}/detail?all_tenants=1")["servers"])
+
+        def are_placed() -> bool:
+            states = {(server[HOST], server["status"]) for server in servers()}
+            assert {status for _, status in states} <= {"SHUTOFF", "REBUILD"}, servers()
+            return states == {(host, "SHUTOFF")}
+
+        until(are_placed, "the placement of the restored servers", TIMEOUT_S)
+        for server in servers():
+            admin.call("POST", f"{SERVERS}/{server['id']}/action", {"os-start": None})
+
+    def _restore_one_server(self, node: Node) -> None:
+        shop, web = self.tenants[0], self.tenants[0].state_of("compute-api")
+        copy_id = node.ringstack("backup", "restore-server", web["id"], "web-copy").split()[-1]
+        shop.api.wait_for(f"{SERVERS}/{copy_id}", "ACTIVE")
+        (port,) = shop.api.call("GET", f"/network/v2.0/ports?device_id={copy_id}")["ports"]
+        script = "mount /dev/vdb /mnt; cat /root/journal /mnt/journal"
+        journals = shop.ssh(create_floating_ip(shop, port["id"]), script).split()
+        assert journals == web["journal"] + shop.state_of("block-storage")["journal"]
+        shop.api.delete(f"{SERVERS}/{copy_id}")
 
     def verify(self) -> None:
         """Check the TLS of every node, and use every service through the newest node."""

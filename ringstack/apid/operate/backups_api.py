@@ -1,4 +1,4 @@
-"""`/v1/backups`: the state of the cloud's own backups, which hold the database and the keys."""
+"""`/v1/backups`: the state of the cloud's own backups."""
 
 from __future__ import annotations
 
@@ -10,17 +10,19 @@ from core.api.route import Route
 from core.backup_status import (
     FILE,
     LOCAL_DIRECTORY,
+    REPOSITORY,
     S3,
     STORE,
     BackupStatus,
     configured_kinds,
     read_status,
+    repository_copy,
 )
 from core.errors import RingstackError, describe
 from core.installation import Config
 from core.json_types import JsonObject
 from ringstack.apid.operate import rules
-from ringstack.apid.operate.backup_checks import backup_findings
+from ringstack.apid.operate.backup_checks import backup_findings, coverage
 from ringstack.apid.operate.service import Service
 from ringstack.apid.operate.ttl_cache import TtlCache
 from ringstack.noded.backup.contents import is_primary
@@ -59,6 +61,14 @@ class BackupsApi:
             _render_destination(kind, config, status, listings.get(kind, ((), None))[1])
             for kind in (*kinds, *([FILE] if FILE in status.copies else []))
         ]
+        report["data_backup"] = None
+        if config.backup.repository and report["is_primary"]:
+            report["destinations"].insert(0, _render_destination(REPOSITORY, config, status, None))
+        if (copy := repository_copy(status, config)) is not None:
+            report["data_backup"] = {
+                "created_us": copy.created_us,
+                "holds": coverage(copy.excluded),
+            }
         report["archives"] = [
             {
                 "name": name,
@@ -119,7 +129,10 @@ def _render_destination(
     kind: str, config: Config, status: BackupStatus, listing_error: str | None
 ) -> JsonObject:
     copy, settings = status.copies.get(kind), config.backup
+    if kind == REPOSITORY:
+        copy = repository_copy(status, config)
     locations = {
+        REPOSITORY: settings.repository,
         STORE: "",
         LOCAL_DIRECTORY: settings.directory,
         S3: f"{settings.s3_endpoint.rstrip('/')}/{settings.s3_bucket}",

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from core.backup_status import UNCHECKED_RESTORE, backup_directory
 from core.errors import RingstackError, describe
 from core.installation import RESTORING, Installation
-from ringstack.apid.operate.backup_checks import CommandLine, key_advice
+from ringstack.apid.operate.backup_checks import CommandLine, key_advice, recovery_advice
 from ringstack.apid.operate.health_checks import Finding
 from ringstack.noded.backup.contents import is_primary
 from ringstack.noded.backup.recovery_key import was_shown
@@ -48,6 +48,8 @@ def startup_notices(installation: Installation, command: CommandLine) -> Iterato
     (installation.data / RESTORING).unlink(missing_ok=True)  # Left by a restore that completed.
     if not is_primary(installation):
         return
+    if installation.config().backup.recovery:
+        yield f"  restored     {recovery_advice(installation.config(), command)}"
     if not was_shown(installation):
         yield f"  backup       {key_advice(command)}"
     if (backup_directory(installation) / UNCHECKED_RESTORE).exists():

@@ -26,6 +26,7 @@ from core.real import RealEnv, make_directory
 from core.reserved_space import LOW_SPACE_BYTES
 from core.rpc.mtls import AUTHORITY_KEY, MEMBERSHIP_FILE
 from core.runtime.daemon_state import STOPPED, DaemonState
+from core.settings.backup import LOADING
 from core.settings.node import REGION
 from ring.store import local_devices
 from ringstack.apid.operate.processes import processes
@@ -253,6 +254,11 @@ def wait_for_leftovers(installation: Installation) -> None:
 
 def print_ready(installation: Installation, began: float) -> None:
     """Print the cloud's addresses once it is ready, with the time since `began`."""
+    if installation.config().backup.recovery == LOADING:
+        command = command_line_for(installation)("backup restore-cloud")
+        click.echo("Only storage has started, because the restore has not loaded the data yet.")
+        click.echo(f"When all nodes have joined, run `{command}` on the first node.")
+        return
     if blocked := [row for row in processes(installation) if row.get("waiting_for")]:
         print_summary(installation, "partly running: storage has started, the APIs have not")
         for row in blocked:

@@ -6,18 +6,21 @@ import asyncio
 import json
 import sys
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, TextIO, TypeVar
+from typing import TextIO
 
 import click
 
-from core.backup_status import STORE, configured_kinds
-from core.errors import Conflict, NotFound, Refused, RingstackError, describe
+from core.backup_status import REPOSITORY, STORE, configured_kinds
+from core.errors import Conflict, NotFound, RingstackError, describe
 from core.installation import Installation
+from core.outside_effects import OutsideEffects
 from ringstack.cli.cloud.up import command_line_for
-from ringstack.cli.options import data_option, json_option
+from ringstack.cli.cluster import backup_repository
+from ringstack.cli.cluster.backup_options import given_key, key_file_option, notice
+from ringstack.cli.options import Command, data_option, json_option
 from ringstack.machine.desired_config import check_database_url
 from ringstack.noded import key_rotation
 from ringstack.noded.backup import archive, recovery_key
@@ -26,24 +29,14 @@ from ringstack.noded.backup.contents import is_primary
 from ringstack.noded.backup.create import copy_durably
 from ringstack.noded.backup.destinations import archive_names, open_destination
 from ringstack.noded.backup.job import back_up, back_up_to_file
+from ringstack.noded.backup.repository_job import DataBackup, open_repository
 from ringstack.noded.backup.retention import NAME, archive_name
 from ringstack.noded.backup.snapshot import check_integrity
 from ringstack.noded.cluster_state.checkout import has_controllers
 from ringstack.noded.database_cluster.record import is_managed
+from store.backup.repository import BACKUP
 
-Command = TypeVar("Command", bound=Callable[..., Any])
-KEY_FILE_CHARS_MAX = 1 << 16
 OUTPUT_FILE = click.Path(dir_okay=False, path_type=Path)
-
-
-def key_file_option(command: Command) -> Command:
-    """Add `--key-file`, which is opened before `--data` can switch to the cloud's user."""
-    return click.option(
-        "--key-file",
-        type=click.File(errors="replace"),
-        is_eager=True,
-        help="File with the recovery key, or - for standard input.",
-    )(command)
 
 
 def devices_option(command: Command) -> Command:
@@ -57,20 +50,25 @@ def devices_option(command: Command) -> Command:
     )(command)
 
 
-@click.group()
+@click.group(commands=backup_repository.COMMANDS)
 def backup() -> None:
-    """Back up and restore the database, the keys and the settings.
+    """Back up and restore the cloud.
 
-    An archive holds no objects or volumes. See docs/operations/backup.md.
+    An archive holds the database, the keys and the settings: see docs/operations/backup.md. A
+    backup in the repository also holds all data: see docs/operations/disaster-recovery.md.
     """
 
 
 @backup.command()
 @data_option
 @click.option("--output", type=OUTPUT_FILE, help="Write the archive only to this new file.")
-def create(data: Path, output: Path | None) -> None:
-    """Create an archive, and store it in the object store and at the configured destinations.
+@click.option(
+    "--new-repository", is_flag=True, hidden=True
+)  # The error that calls for it names it.
+def create(data: Path, output: Path | None, *, new_repository: bool) -> None:
+    """Store an archive at every destination, and back up all data to the repository.
 
+    An interrupted backup continues when the command is repeated.
     With --output, the cloud may be stopped.
     """
     installation = Installation(data)
@@ -82,16 +80,23 @@ def create(data: Path, output: Path | None) -> None:
         raise Conflict("NoDestination", f"{reason}: pass --output FILE to back up this node")
     if output is not None:
         _check_new_file(output)
-    _progress("creating the archive")
+    notice("creating the archive")
     is_complete = True
     if output is None:
+        OutsideEffects.of(installation, installation.config()).check("the creation of backups")
         is_complete = back_up(installation, click.echo)
+        if installation.config().backup.repository:
+            is_complete &= DataBackup(installation, click.echo, notice).run(is_new=new_repository)
+        else:
+            notice(
+                "The archive holds no objects or volumes. To back them up, set backup.repository."
+            )
     else:
         copy = back_up_to_file(installation, output.absolute())
         click.echo(f"wrote {output} ({copy.size_bytes:,} bytes)")
     if not recovery_key.was_shown(installation):
         command = command_line_for(installation)("backup key")
-        _progress(f"A restore needs the recovery key: run `{command}`, and keep the key elsewhere.")
+        notice(f"A restore needs the recovery key: run `{command}`, and keep the key elsewhere.")
     sys.exit(not is_complete)
 
 
@@ -104,13 +109,15 @@ def show_key(data: Path, *, rotate: bool) -> None:
     installation.config()
     is_shared = has_controllers(installation) and is_primary(installation)
     if has_controllers(installation) and not is_shared:
-        _progress("This key is only for this node's archives. Controller nodes share another key.")
+        notice("This key is only for this node's archives. Controller nodes share another key.")
     if rotate:
         retired = key_rotation.rotate_recovery_key(installation, is_shared=is_shared)
-        _progress(f"Existing archives still need the previous key, which is now in {retired}.")
+        notice(f"Existing archives still need the previous key, which is now in {retired}.")
+        if installation.config().backup.repository:
+            notice("So do the backups in the repository. The next backup sends all data again.")
     click.echo(recovery_key.ensure_key(installation))
     recovery_key.mark_shown(installation)
-    _progress(
+    notice(
         "Keep this recovery key outside this cloud, for example in a password manager.\n"
         "No backup can be restored without it. With an archive, it reveals all keys of the cloud."
     )
@@ -121,8 +128,15 @@ def show_key(data: Path, *, rotate: bool) -> None:
 @devices_option
 @json_option
 def list_archives(data: Path, devices: tuple[Path, ...], *, as_json: bool) -> None:
-    """List the archives in the object store and at the configured destinations."""
-    names, errors = _locate(Installation(data), devices)
+    """List the backups in the repository, and the archives at all destinations."""
+    installation = Installation(data)
+    names, errors = _locate(installation, devices)
+    if installation.exists and installation.config().backup.repository and not devices:
+        try:
+            names[REPOSITORY] = asyncio.run(open_repository(installation).backups())
+        except RingstackError as error:
+            notice(f"{REPOSITORY}: cannot list the backups: {error.message}")
+            errors.append(REPOSITORY)
     rows = [
         {"name": name, "destinations": [kind for kind in names if name in names[kind]]}
         for name in sorted({name for listed in names.values() for name in listed})
@@ -153,17 +167,33 @@ def download(data: Path, devices: tuple[Path, ...], name: str | None, output: Pa
 @data_option
 @devices_option
 @key_file_option
-@click.argument("source", metavar="[ARCHIVE]", required=False)
+@click.argument("source", metavar="[NAME]", required=False)
+@click.option(
+    "--sample", type=click.IntRange(0, 100), metavar="PERCENT", help="Read only a part of the data."
+)
 def verify(
-    data: Path, devices: tuple[Path, ...], key_file: TextIO | None, source: str | None
+    data: Path,
+    devices: tuple[Path, ...],
+    key_file: TextIO | None,
+    source: str | None,
+    sample: int | None,
 ) -> None:
-    """Decrypt an archive, and check its signature, its files and its database.
+    """Read a backup or an archive, and check that it is intact.
 
-    ARCHIVE is a file or a name from `ringstack backup list`, and defaults to the newest archive.
+    NAME is an archive file or a name from `ringstack backup list`. It defaults to the newest backup
+    in the repository, or without a repository to the newest archive.
     Pass --key-file to test your own copy of the recovery key.
     """
     installation = Installation(data)
-    key = _recovery_key(installation, key_file)
+    key = given_key(installation, key_file)
+    has_repository = installation.exists and installation.config().backup.repository
+    if BACKUP.fullmatch(source) if source else has_repository and not devices:
+        backup_repository.verify_backup(
+            installation, source, key, 100 if sample is None else sample
+        )
+        return
+    if sample is not None:
+        raise click.UsageError("--sample applies only to a backup in the repository")
     with tempfile.TemporaryDirectory(prefix="backup-") as scratch:
         _, manifest = _open_archive(installation, devices, source, key, Path(scratch))
     click.echo(f"the archive is intact: {_summary(manifest)}")
@@ -209,6 +239,10 @@ def restore(
     from ringstack.backup.restore import Restore, RestoreOptions, check_target
 
     installation = Installation(data)
+    if source and BACKUP.fullmatch(source):
+        raise click.UsageError(
+            f"{source} is in the repository: use `ringstack backup restore-cloud`"
+        )
     if flags["database_only"] and sum(flags.values()) > 1:
         raise click.UsageError("--database-only keeps the files and the devices as they are")
     if sqlite_on and (database_url or flags["keep_database"]):
@@ -217,10 +251,10 @@ def restore(
         check_database_url(database_url)
     options = RestoreOptions(_find_devices(devices), database_url, sqlite_on, **flags)
     check_target(installation, options)
-    key = _recovery_key(installation, key_file)
+    key = given_key(installation, key_file)
     with tempfile.TemporaryDirectory(prefix="backup-") as scratch:
         members, manifest = _open_archive(installation, devices, source, key, Path(scratch))
-        _progress(f"restoring {_summary(manifest)}")
+        notice(f"restoring {_summary(manifest)}")
         restoring = Restore(installation, members, manifest, options, click.echo)
         restoring.run()
     click.echo(f"restored {installation.data}")
@@ -253,7 +287,7 @@ def adopt_volume(data: Path, volume_id: str) -> None:
     if config.identity or installation.supervisor_pid() is None:
         raise Conflict("NotRunning", "run this command on the primary node of the running cloud")
     asyncio.run(register_unmanaged(installation, volume_id))
-    _progress("To give the volume to a project, run this command as an administrator there:")
+    notice("To give the volume to a project, run this command as an administrator there:")
     click.echo(
         f"openstack volume create --host {config.node} --remote-source source-name={volume_id} NAME"
     )
@@ -279,10 +313,6 @@ def export_image(data: Path, volume_id: str, output: Path) -> None:
     click.echo(f"wrote {output}: upload it with `openstack image create --file`")
 
 
-def _progress(message: str) -> None:
-    click.echo(message, err=True)
-
-
 def _check_new_file(path: Path) -> None:
     if path.exists():
         raise Conflict("FileExists", f"{path} already exists: choose another name")
@@ -296,17 +326,6 @@ def _summary(manifest: Manifest) -> str:
         f"node {manifest.node} of cloud {manifest.installation} at {created:%Y-%m-%d %H:%M:%S} UTC "
         f"({len(manifest.files)} files, database: {manifest.database or 'none'})"
     )
-
-
-def _recovery_key(installation: Installation, key_file: TextIO | None) -> str:
-    """Return the key from `--key-file`, from the data directory, or from a prompt."""
-    if key_file is not None:
-        return recovery_key.parse_key(key_file.read(KEY_FILE_CHARS_MAX), "the --key-file")
-    if installation.exists and recovery_key.key_path(installation).exists():
-        return recovery_key.read_key(recovery_key.key_path(installation))
-    if not sys.stdin.isatty():
-        raise Refused("NoRecoveryKey", "the recovery key is required: pass --key-file FILE")
-    return recovery_key.parse_key(click.prompt("Recovery key", hide_input=True), "the input")
 
 
 def _open_archive(
@@ -355,7 +374,7 @@ def _locate(
 
     names, failed = {}, []
     if devices := _offline_devices(installation, directories):
-        _progress(f"reading {len(devices)} devices")
+        notice(f"reading {len(devices)} devices")
         with open_archives(devices) as on_devices:
             names[STORE] = list(on_devices.archives)
     if installation.exists and not directories:
@@ -363,7 +382,7 @@ def _locate(
             try:
                 names[kind] = asyncio.run(list_destination(kind))
             except (RingstackError, OSError) as error:
-                _progress(f"{kind}: cannot list the archives: {describe(error)}")
+                notice(f"{kind}: cannot list the archives: {describe(error)}")
                 failed.append(kind)
     return names, failed
 
@@ -379,7 +398,7 @@ def _fetch(
             await destination.get(path.name, path)
 
     if devices := _offline_devices(installation, directories):
-        _progress(f"reading {len(devices)} devices; after a crash, their whole logs may be read")
+        notice(f"reading {len(devices)} devices; after a crash, their whole logs may be read")
         with open_archives(devices) as on_devices:
             if (selected := name or max(on_devices.archives, default="")) in on_devices.archives:
                 asyncio.run(on_devices.download(selected, scratch / selected))

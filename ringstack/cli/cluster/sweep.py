@@ -12,6 +12,7 @@ import click
 from core.errors import Unavailable
 from core.installation import Installation
 from core.real import RealEnv
+from core.settings.backup import LOADING
 from ringstack.cli.options import data_option, json_option
 from store.connect import connect
 from store.repair.throttle import Throttle
@@ -59,6 +60,8 @@ def sweep(data: Path, *, only_tombstones: bool, as_json: bool) -> None:
 async def _sweep(
     installation: Installation, *, only_tombstones: bool
 ) -> tuple[ReclaimResult, SweepResult | None]:
+    if installation.config().backup.recovery == LOADING:
+        raise Unavailable("Restoring", "a restore is loading the data: let it finish first")
     cluster = connect(installation, RealEnv(), background=True)
     try:
         await cluster.wait_up(RESPONSE_TIMEOUT_S)

@@ -22,7 +22,13 @@ EXCLUDED = (
     *(".*.tmp", "*/.*.tmp", "*.age"),  # Unfinished writes, and other archives.
     *("ha/seats", "ha.replaced-*"),  # The files of etcd and PostgreSQL.
     "upgrading",  # The backup before an upgrade holds the state without it.
-    *("backup/status.json", "backup/lock", "backup/unchecked-restore", RESTORING),
+    *(
+        "backup/status.json",
+        "backup/*lock",
+        "backup/index.*",
+        "backup/unchecked-restore",
+        RESTORING,
+    ),
     "identity/tokens.json",  # A join token that was used after the backup must stay invalid.
     # Unflushed writes and saved guest memory would corrupt a volume that has changed since.
     *("block/spool", "compute/lib"),

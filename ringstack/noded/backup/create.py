@@ -55,12 +55,12 @@ def create_local_archive(
 
 @contextlib.contextmanager
 def staged_archive(
-    installation: Installation, database_url: str = ""
+    installation: Installation, database_url: str = "", snapshot: Path | None = None
 ) -> Iterator[tuple[Path, Manifest]]:
     """Yield a new archive in a scratch directory, and its manifest.
 
     Other backups of this node wait until the block ends. `database_url` and the errors are
-    those of `create_local_archive`.
+    those of `create_local_archive`. `snapshot` is a copy of the database that was made earlier.
     """
     config = installation.config()
     scratch = installation.data / "scratch" / "backup"
@@ -74,7 +74,7 @@ def staged_archive(
             # The files follow the database, so that they include every key that a row needs.
             url = database_url or config.database
             url = reachable_url(installation) if is_managed(url) else url
-            database = _stage_database(installation, url, members / archive.DATABASE)
+            database = _stage_database(installation, url, members / archive.DATABASE, snapshot)
             _stage_files(installation, config, members)
             files = archive.describe_files(members)
             manifest = Manifest(config.installation, config.node, created_us, database, files)
@@ -111,10 +111,15 @@ def _backup_lock(installation: Installation) -> Iterator[None]:
         yield
 
 
-def _stage_database(installation: Installation, postgresql_url: str, target: Path) -> str:
+def _stage_database(
+    installation: Installation, postgresql_url: str, target: Path, earlier: Path | None
+) -> str:
     """Write a snapshot of the node's database, and return its `Manifest.database`."""
     engine, tables = "", []  # Another node may have the database, or the APIs have never started.
-    if postgresql_url:
+    if earlier is not None:
+        engine = "postgresql" if postgresql_url else "sqlite"
+        shutil.copyfile(earlier, target)
+    elif postgresql_url:
         engine = "postgresql"
         asyncio.run(snapshot_postgresql(postgresql_url, target))
     elif installation.database_file.exists():

@@ -19,12 +19,10 @@ import msgspec
 from core.backup_status import (
     FILE,
     LOCAL_DIRECTORY,
-    BackupStatus,
     Copy,
     configured_kinds,
-    read_status,
     record_failure,
-    write_status,
+    record_result,
 )
 from core.errors import Corrupt, RingstackError, describe
 from core.installation import SECRETS, Installation
@@ -52,7 +50,7 @@ def back_up(installation: Installation, report: Report) -> bool:
         # A key that is created during the backup must start another backup.
         keys, state = keys_digest(installation), state_digest(installation)
         with staged_archive(installation) as (path, manifest):
-            _check_has_keys(installation, manifest)
+            check_has_keys(installation, manifest)
             name = archive_name(manifest.installation, manifest.created_us)
             copy = Copy(name, manifest.created_us, path.stat().st_size, keys)
             errors, stored = {}, {}
@@ -64,8 +62,7 @@ def back_up(installation: Installation, report: Report) -> bool:
                 except (RingstackError, OSError) as error:
                     errors[kind] = describe(error)
                     report(f"{kind}: failed: {errors[kind]}")
-            copies = read_status(installation).copies | stored
-            write_status(installation, BackupStatus(copies, errors, "" if errors else state))
+            record_result(installation, stored, errors, "" if errors else state)
     except (RingstackError, OSError) as error:
         report(f"cannot create the archive: {describe(error)}")
         record_failure(installation, describe(error))
@@ -79,7 +76,7 @@ def _located(installation: Installation, copy: Copy) -> Copy:
     return msgspec.structs.replace(copy, directory=directory, is_on_data_disk=is_on_data_disk)
 
 
-def _check_has_keys(installation: Installation, manifest: Manifest) -> None:
+def check_has_keys(installation: Installation, manifest: Manifest) -> None:
     """Raise Corrupt for an archive without keys, which would become the default of a restore."""
     for path in (installation.data / SECRETS, installation.object_keys / "0"):
         if f"{DATA}/{path.relative_to(installation.data)}" not in manifest.files:
@@ -94,9 +91,7 @@ def back_up_to_file(installation: Installation, target: Path) -> Copy:
         copy_durably(path, target)
         copy = Copy(str(target), manifest.created_us, path.stat().st_size, keys)
         if not target.resolve().is_relative_to(installation.data.resolve()):
-            status = read_status(installation)
-            copies = status.copies | {FILE: copy}
-            write_status(installation, BackupStatus(copies, status.errors, status.state_digest))
+            record_result(installation, {FILE: copy}, {})
     return copy
 
 
@@ -113,7 +108,7 @@ async def _store(installation: Installation, kind: str, name: str, path: Path) -
             log.warning("%s: old archives were not deleted: %s", kind, describe(error))
 
 
-def main() -> None:
+def main(run: Callable[[Installation, Report], bool] = back_up) -> None:
     """Parse the arguments, run one backup, and exit with status 1 if it failed."""
     parser = argparse.ArgumentParser(prog="ringstack.noded.backup.job")
     parser.add_argument("--data", type=Path, required=True)
@@ -121,7 +116,7 @@ def main() -> None:
     exit_with_parent(str(os.getppid()))
     logging.basicConfig(level=logging.WARNING, format="%(message)s")
     log.setLevel(logging.INFO)
-    sys.exit(not back_up(Installation(arguments.data), log.info))
+    sys.exit(not run(Installation(arguments.data), log.info))
 
 
 if __name__ == "__main__":

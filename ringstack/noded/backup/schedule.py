@@ -9,10 +9,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import sys
 from collections.abc import Sequence
 
-from core.backup_status import STORE, BackupStatus, read_status, record_failure
+from core.backup_status import (
+    REPOSITORY,
+    STORE,
+    BackupStatus,
+    read_status,
+    record_failure,
+    record_result,
+    repository_copy,
+)
 from core.duration import duration
 from core.env import Env
 from core.errors import RingstackError
@@ -23,8 +32,10 @@ from ringstack.noded.backup.recovery_key import was_shown
 log = logging.getLogger("ringstack.backup")
 
 POLL_S = 5.0
+SETTLE_S = 60.0  # After a start, the other nodes and their records of backups need time to arrive.
 RETRY_S = 900.0
 JOB = (sys.executable, "-m", "ringstack.noded.backup.job")
+REPOSITORY_JOB = (sys.executable, "-m", "ringstack.noded.backup.repository_job")
 JOB_TIMEOUT_S = 3600.0
 # An archive cannot replace a lost data directory until the operator has the recovery key. Until
 # then, the first backup waits this long after a start, which spares short-lived clouds the work.
@@ -50,6 +61,8 @@ async def back_up_forever(env: Env, installation: Installation, interval_hours: 
         try:
             if not was_shown(installation) and loop.time() - started_s < UNSAVED_KEY_DELAY_S:
                 continue
+            if installation.config().backup.recovery:
+                continue
             state = state_digest(installation)
             if state == attempted_state and loop.time() < retry_at_s:
                 continue
@@ -60,8 +73,34 @@ async def back_up_forever(env: Env, installation: Installation, interval_hours: 
             log.error("the scheduled backup failed: %r", error)
 
 
+def is_repository_due(installation: Installation, now_us: int) -> bool:
+    """Return True if the cloud needs a backup of all data. Another controller's backup counts."""
+    config = installation.config()
+    if config.backup.recovery or not installation.credential_keys.exists():
+        return False  # The restore is not confirmed, or the APIs have yet to create the database.
+    last = repository_copy(read_status(installation), config)
+    return last is None or abs(now_us - last.created_us) >= config.backup.interval_hours * HOUR_US
+
+
+async def back_up_data_forever(env: Env, installation: Installation) -> None:
+    """Back up all data when that is due. An interrupted backup is still due, and continues."""
+    await asyncio.sleep(SETTLE_S)
+    while True:
+        try:
+            if is_repository_due(installation, env.wall_us()):
+                # A first backup can take days. Each of its requests has a timeout instead.
+                await run_job(installation, REPOSITORY_JOB, math.inf, REPOSITORY)
+                await asyncio.sleep(RETRY_S)
+        except (RingstackError, OSError) as error:
+            log.error("the scheduled backup of the data failed: %r", error)
+        await asyncio.sleep(SETTLE_S)
+
+
 async def run_job(
-    installation: Installation, command: Sequence[str] = JOB, timeout_s: float = JOB_TIMEOUT_S
+    installation: Installation,
+    command: Sequence[str] = JOB,
+    timeout_s: float = JOB_TIMEOUT_S,
+    kind: str = STORE,
 ) -> None:
     """Run one backup in a child process, and record a failure that the child could not record.
 
@@ -75,7 +114,7 @@ async def run_job(
         stderr=asyncio.subprocess.STDOUT,
     )
     try:
-        async with asyncio.timeout(timeout_s):
+        async with asyncio.timeout(None if math.isinf(timeout_s) else timeout_s):
             output, _ = await process.communicate()
     except TimeoutError:
         message = f"it timed out after {duration(timeout_s)}"
@@ -92,5 +131,9 @@ async def run_job(
     level = logging.ERROR if process.returncode else logging.INFO
     for line in output.decode(errors="replace").splitlines() or [f"status {process.returncode}"]:
         log.log(level, "backup: %s", line)
-    if process.returncode and not read_status(installation).errors:
-        record_failure(installation, f"its process ended with status {process.returncode}")
+    failed = read_status(installation).errors.keys()
+    message = f"its process ended with status {process.returncode}"
+    if process.returncode and kind == REPOSITORY and kind not in failed:
+        record_result(installation, {}, {kind: message})
+    elif process.returncode and kind == STORE and not failed - {REPOSITORY}:
+        record_failure(installation, message)

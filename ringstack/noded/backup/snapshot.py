@@ -6,10 +6,11 @@ read from the server's catalog, so a database at an older revision is copied as 
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import math
 import sqlite3
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,9 @@ COLUMNS_QUERY = """
     WHERE table_schema = current_schema() AND table_type = 'BASE TABLE'
     ORDER BY table_name, ordinal_position"""
 SEQUENCE_QUERY = "SELECT pg_sequence_last_value(pg_get_serial_sequence($1, $2)::regclass)"
+
+# Receives the function that starts a snapshot's transaction, and calls it at the chosen moment.
+Moment = Callable[[Callable[[], Awaitable[None]]], Awaitable[None]]
 
 
 def quoted(name: str) -> str:
@@ -51,22 +55,48 @@ def check_integrity(snapshot: Path) -> None:
         raise Corrupt("BadDatabase", f"the database is damaged ({result}): restore an older backup")
 
 
-def snapshot_sqlite(source: Path, target: Path) -> None:
+def snapshot_sqlite(
+    source: Path, target: Path, begin: Callable[[sqlite3.Connection], None] | None = None
+) -> None:
     """Copy a SQLite database in one read transaction, which blocks no writer.
+
+    `begin` may start that transaction, from any thread.
 
     Raises:
         Corrupt: The database is damaged or cannot be read.
     """
     try:
         with (
-            contextlib.closing(sqlite3.connect(source, timeout=BUSY_TIMEOUT_S)) as database,
+            contextlib.closing(
+                sqlite3.connect(source, timeout=BUSY_TIMEOUT_S, check_same_thread=False)
+            ) as database,
             contextlib.closing(sqlite3.connect(target)) as snapshot,
         ):
+            if begin is not None:
+                begin(database)
             database.backup(snapshot)
             snapshot.execute("PRAGMA journal_mode=DELETE")
     except sqlite3.DatabaseError as error:
         raise Corrupt("BadDatabase", f"cannot copy the database {source}: {error}") from None
     check_integrity(target)
+
+
+async def snapshot_sqlite_at(source: Path, target: Path, moment: Moment) -> None:
+    """Run `snapshot_sqlite` in a thread, with a transaction that starts at the `moment`."""
+    loop = asyncio.get_running_loop()
+
+    async def begin_at_moment(database: sqlite3.Connection) -> None:
+        async def begin() -> None:
+            database.execute("BEGIN")
+            table_names(database)
+
+        table_names(database)  # Parsing the schema takes longer than the rest of `begin`.
+        await moment(begin)
+
+    def wait_for_moment(database: sqlite3.Connection) -> None:
+        asyncio.run_coroutine_threadsafe(begin_at_moment(database), loop).result()
+
+    await asyncio.to_thread(snapshot_sqlite, source, target, wait_for_moment)
 
 
 @contextlib.asynccontextmanager
@@ -111,7 +141,7 @@ async def service_tables(connection: Any) -> dict[str, dict[str, str]]:
     return {table: columns for table, columns in tables.items() if table.startswith(prefixes)}
 
 
-async def snapshot_postgresql(url: str, target: Path) -> None:
+async def snapshot_postgresql(url: str, target: Path, moment: Moment | None = None) -> None:
     """Copy a PostgreSQL database in one repeatable-read transaction, or raise Unavailable."""
     with contextlib.closing(sqlite3.connect(target)) as snapshot:
         snapshot.execute(f"CREATE TABLE {SEQUENCES_TABLE} (table_name, column_name, last_value)")
@@ -119,6 +149,8 @@ async def snapshot_postgresql(url: str, target: Path) -> None:
             connect_postgresql(url) as connection,
             connection.transaction(isolation="repeatable_read", readonly=True),
         ):
+            if moment is not None:  # The first query fixes the state that the transaction sees.
+                await moment(lambda: connection.execute("SELECT 1"))
             for table, columns in (await service_tables(connection)).items():
                 await _copy_rows(connection, snapshot, table, list(columns))
                 for column in (name for name, kind in columns.items() if "int" in kind):

@@ -46,6 +46,7 @@ async def open_service(context: ServiceContext) -> Service:
         context.require(IdentityAPI).vault,
         volumes=context.require(VolumeAPI),
         cluster_key=context.secrets.cluster_key,
+        outside_effects=context.outside_effects,
         ipxe_iso_url=boot_server.ipxe_iso_url(context.config),
     )
     compute_driver.register(service, context.require(ComputeService))

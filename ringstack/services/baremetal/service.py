@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from authd.vault import Vault
 from blockd.volume_api import VolumeAPI
+from core.outside_effects import OutsideEffects
 from core.service.base import BaseService
 from core.sql.database import Connection
 from imaged.image_api import ImageAPI
@@ -39,6 +40,7 @@ class Service(BaseService):
     volumes: VolumeAPI = field(kw_only=True)
     cluster_key: bytes = field(kw_only=True, repr=False)  # Derives export keys.
     hooks: Hooks = field(default_factory=Hooks, kw_only=True)
+    outside_effects: OutsideEffects = field(default_factory=OutsideEffects, kw_only=True)
     ipxe_iso_url: str = field(default="", kw_only=True)
 
     def seal(self, node_id: str, secret: str) -> str:

@@ -16,6 +16,7 @@ from core.aws.authenticator import Authenticator, RpcAuthenticator
 from core.installation import Installation, object_url
 from core.observability.metric_catalog import QUEUE_FORWARDED
 from core.observability.metrics import Metrics
+from core.outside_effects import OutsideEffects
 from core.real import RealEnv
 from core.rpc import queue_wire as wire
 from core.rpc.link import FrameServer, Link
@@ -56,9 +57,13 @@ def create_apis(service: QueueService, authenticator: Authenticator, region: str
     }
 
 
-def create_workers(service: QueueService, authenticator: Authenticator) -> list[Worker]:
+def create_workers(
+    service: QueueService, authenticator: Authenticator, effects: OutsideEffects | None = None
+) -> list[Worker]:
     """Create the background workers."""
-    return [DeliveryWorker(service, authenticator), MoveWorker()]
+    delivery = DeliveryWorker(service, authenticator)
+    delivery.outside_effects = effects or OutsideEffects()
+    return [delivery, MoveWorker()]
 
 
 async def follow_membership(peers: Peers, trust: Trust) -> None:
@@ -91,7 +96,9 @@ async def serve(data: Path) -> None:
     objects, masters = StoreObjects(store, wire.ACCOUNT), FileMasterKeys(installation.object_keys)
     service = QueueService(env, objects, masters, config.queue, peers.owner_of, object_url(config))
     authenticator = RpcAuthenticator(identity, cluster.is_format_active)
-    service.workers += create_workers(service, authenticator)
+    service.workers += create_workers(
+        service, authenticator, OutsideEffects.of(installation, config)
+    )
     server = QueueServer(service, create_apis(service, authenticator, config.region), peers)
     await asyncio.gather(
         cluster.wait_up(DEPENDENCY_TIMEOUT_S), identity.wait_synced(DEPENDENCY_TIMEOUT_S)

@@ -54,6 +54,7 @@ async def open_service(context: ServiceContext) -> Service:
         queue_depths_of=(
             None if store is None or queues is None else partial(read_queue_depths, store, queues)
         ),
+        outside_effects=context.outside_effects,
         mailer=Mailer(context.config.smtp),
         console_url=f"{api_url(context.config)}/console",
         queues=context.find(QueueClient),

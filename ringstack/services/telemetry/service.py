@@ -12,6 +12,7 @@ from core.api.context import RequestContext
 from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
+from core.outside_effects import OutsideEffects
 from core.rpc.queue_events import InternalClient
 from core.service import base
 from core.sql.database import Connection
@@ -68,6 +69,7 @@ class Service(base.BaseService):
     buckets_of: BucketsOf | None = None  # None if there is no object store.
     queue_depths_of: QueueDepthsOf | None = None  # None if there is no queue service.
     searches: SearchLimiter = field(default_factory=SearchLimiter)
+    outside_effects: OutsideEffects = field(default_factory=OutsideEffects, kw_only=True)
     mailer: Mailer = field(default_factory=Mailer)
     console_url: str = "/console"  # For the links in e-mail notifications.
     queues: InternalClient | None = None  # None if the queue service is disabled.

@@ -1,4 +1,4 @@
-"""Cloud backups page: the archives of the database and the keys, and their age."""
+"""Cloud backups page: the age and the contents of the last backups."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from ringstack.dashboard.render import show
 from ringstack.dashboard.request_context import PageRequest
 
 DESTINATION_LABELS = {
+    "repository": "Repository",
     "store": "This cloud",
     "directory": "Directory",
     "s3": "S3 bucket",

@@ -25,6 +25,7 @@ POWER_TIMEOUT_S, SOFT_POWER_TIMEOUT_S = 60, 600
 
 def controller_of(service: Service, node: NodeRow) -> Controller:
     """Return a node's controller, or raise Refused if its `driver_info` is invalid."""
+    service.outside_effects.check("the control of physical machines")
     secrets = node["driver_secrets"].items()
     passwords = {key: service.unseal(node["id"], sealed) for key, sealed in secrets}
     return DRIVERS[node["driver"]].controller(node["driver_info"] | passwords)

@@ -96,6 +96,8 @@ def _logging_errors() -> Iterator[None]:
 
 async def _claim_due_nodes(service: Service) -> list[NodeRow]:
     """Return the nodes to query, and mark them so that other API processes skip them."""
+    if service.outside_effects.are_held():
+        return []
     table, now_us = tables.node, service.now_us()
     is_due = sa.and_(
         table.c.driver.in_(

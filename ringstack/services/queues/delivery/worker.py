@@ -8,6 +8,7 @@ import logging
 
 from core.aws.authenticator import Authenticator
 from core.errors import RingstackError
+from core.outside_effects import OutsideEffects
 from ringstack.services.queues.delivery import outbox
 from ringstack.services.queues.delivery.courier import Courier, Post
 from ringstack.services.queues.delivery.slots import Slots
@@ -34,6 +35,7 @@ class DeliveryWorker:
         self._http_slots, self._queue_slots = Slots(), Slots()
         self._drains: dict[tuple[str, str], tuple[asyncio.Task[None], asyncio.Event]] = {}
         self._is_closed = False
+        self.outside_effects = OutsideEffects()
 
     def on_commit(self, project: Project, entry: Entry) -> None:
         """Wake the outboxes that have a new message, or that were purged or deleted."""
@@ -77,6 +79,9 @@ class DeliveryWorker:
                 wakeup.clear()
                 project = self._service.project(project_id)
                 backlog = await project.run(lambda t: outbox.backlog(t, name))
+                is_webhook = backlog is not None and "http" in backlog.subscription.protocol
+                if is_webhook and self.outside_effects.are_held():
+                    return  # The messages stay in the outbox until the restore is confirmed.
                 if backlog is not None and backlog.visible:
                     is_healthy = await self._deliver(project, name, backlog, is_healthy=is_healthy)
                 elif wakeup.is_set():

@@ -153,6 +153,7 @@ async def _deliver(service: Service, row: JobRow, url: str, payload: JsonObject)
     async with service.database.read() as db:
         if not await service.is_owner_active(db, row["project_id"], row["user_id"]):
             raise Refused("Forbidden", NO_ACCESS)
+    service.outside_effects.check("alarm notification")
     if (recipient := action.recipient_of(url)) is not None:
         await email_action.deliver(service, row, recipient, payload)
         return
