@@ -12,6 +12,7 @@ from objectd.maintenance import compact
 from objectd.rpc import blobs
 from objectd.rpc.snapshot import SnapshotCalls
 from sim.injection import Patch, Patches, skip
+from store.backup import prune
 from store.backup.packs import Packs
 from store.backup.repository import Repository
 from store.backup.snapshot import RingSnapshot
@@ -57,5 +58,7 @@ PATCHES: Patches = {
     "backup-assumed-loss": [Patch(RingSnapshot, "require_all_devices", skip)],
     "backup-claim-unchecked": [Patch(Repository, "check_claim", skip)],
     "backup-retired-unmarked": [Patch(Packs, "retire", skip)],
+    "backup-packs-unchecked": [Patch(Packs, "check_present", skip)],
+    "backup-copy-unverified": [Patch(prune, "_retire_damaged_copies", skip)],
     "backup-trusts-lost-pack": [Patch(Packs, "_forget_complete", lambda *_: None)],
 }

@@ -52,7 +52,8 @@ class BackupSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         Literal["", "loading", "unconfirmed"],
         Meta(
             description="The progress of a restore on new machines. Only `ringstack backup "
-            "restore-cloud` and `ringstack backup confirm` should change it."
+            "restore-cloud` and `ringstack backup confirm` should change it.",
+            extra={"kept": True},
         ),
     ] = ""
     directory: Annotated[

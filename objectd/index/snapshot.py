@@ -54,7 +54,7 @@ class Snapshot:
         """Keep a deletion of blobs in `deferred`, to run after the snapshot has ended."""
         self.retains_space = True
         if self._deferred_blobs < DEFERRED_BLOBS_MAX:
-            self._deferred_blobs += blob_count
+            self._deferred_blobs += blob_count + 4  # The call needs the memory of four IDs.
             self.deferred.append(drop)
 
     def register(self, range_id: bytes, name_key: bytes, ballot: bytes) -> RegisterRow | None:

@@ -6,20 +6,22 @@ from collections.abc import AsyncIterator, Mapping
 
 from msgspec.structs import replace
 
+from core.aws.policy import ATTRIBUTE as POLICY_ATTRIBUTE
 from core.errors import Conflict, Corrupt, NotFound, Refused
 from core.installation import Installation
 from core.limits import OBJECT_NAME_BYTES_MAX
 from objectd import wire
-from proxy.access import acl, ownership, public_access_block
+from proxy.access import acl, container_acl, ownership, public_access_block
 from proxy.bucket_directory import BucketDirectory
 from proxy.encryption import bucket_default
 from proxy.encryption.key_wrapper import KeyWrapper
+from proxy.s3 import lifecycle
 from ringstack.backup.stored_backup import StoredBackup
 from store import names, object_lock
 from store.backup.create import Job
 from store.backup.format import Record
 from store.backup.packs import Progress
-from store.backup.reader import object_of, printable
+from store.backup.reader import ORDERED_BYTES, object_of, printable
 from store.blob.blobs import NO_OWNER
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
@@ -87,6 +89,9 @@ class BucketRestore:
 
         async def jobs() -> AsyncIterator[Job]:
             for shard in shards_of(bucket):
+                for range_id, key in self._reader.manifest.unreadable:
+                    if range_id == shard.range_id and key.startswith(prefix[:ORDERED_BYTES]):
+                        self._backup.on_gap(range_id, key)
                 async for record in self._reader.records(
                     shard.range_id, prefix, self._backup.on_damage
                 ):
@@ -114,15 +119,28 @@ class BucketRestore:
             await self._store.create_container(
                 account, name, policy=policy, change=self._settings, only_new=True
             )
-            if not await BucketDirectory(self._env, self._store).claim(name, account):
-                self._backup.report(f"another project has the name {name}: use PROJECT_ID:{name}")
         else:
-            if self._all_settings:
-                self._backup.report(f"{name} exists, so its own settings are kept")
+            self._check_existing(name)
+        if not await BucketDirectory(self._env, self._store).claim(name, account):
+            self._backup.report(f"another project has the name {name}: use PROJECT_ID:{name}")
         if versions.ATTRIBUTE in bucket.attributes.keys() - self._settings.keys():
             self._backup.report(f"{name} has no versioning, so only current versions are restored")
         if object_lock.BUCKET in bucket.attributes.keys() - self._settings.keys():
             self._backup.report(f"{name} has no object lock, so the objects are not locked")
+
+    def _check_existing(self, name: str) -> None:
+        """Raise Conflict if an existing bucket could expose the objects, and report its rules."""
+        settings, old, new = self._settings, self._source, self._destination
+        has_other_readers = settings.get(container_acl.READ) and old[:2] != new[:2]
+        if has_other_readers or (POLICY_ATTRIBUTE in settings and old != new):
+            text = f"the policy or ACL of {name} could expose the objects under their new names"
+            raise Conflict("DestinationShared", f"{text}: restore them to a new bucket")
+        if self._all_settings:
+            self._backup.report(f"{name} exists, so its own settings are kept")
+        if lifecycle.ATTRIBUTE in settings:
+            self._backup.report(f"the lifecycle rules of {name} may delete old objects again")
+        if settings.keys() & {bucket_default.ATTRIBUTE, object_lock.BUCKET}:
+            self._backup.report(f"the default encryption and retention of {name} are not applied")
 
     async def _first_key(self, prefix: str) -> str | None:
         page = await self._store.list_versions(*self._destination[:2], ListQuery(prefix, limit=1))

@@ -120,8 +120,9 @@ def inherit_settings(desired: DesiredSettings, backup: StoredBackup) -> None:
     without = {*original["without"], *desired.value("without")}
     if desired.is_given("without") and COMPUTE not in desired.value("without"):
         without.discard(COMPUTE)
-    fixed = {"region": original["region"], "without": sorted(without), "backup.recovery": LOADING}
+    fixed = {"region": original["region"], "without": sorted(without)}
     desired.add_options(inherited | fixed)
+    desired.options["backup.recovery"] = LOADING  # The file must not pass it on to a new cloud.
     desired.is_joining = True  # The storage policies are not those of a new cloud.
 
 
@@ -232,8 +233,7 @@ class NewSite:
                         f"storage policy {new.name} now uses {layout}, to fit the devices"
                     )
             await _wait_for_devices(cluster)
-            if not self.marker.has_data:
-                await _confirm_empty(cluster)
+            await _confirm_empty(cluster)
             restore = RingRestore(backup.reader, cluster, progress, backup.on_damage)
             await restore.plan()
             self._record(has_data=True)

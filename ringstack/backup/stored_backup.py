@@ -59,6 +59,10 @@ class StoredBackup:
             raise Conflict("Ambiguous", f"several {kind}s are named {key}: choose one of {ids}")
         return matches[0]
 
+    def on_gap(self, range_id: bytes, key: bytes) -> None:
+        """Report an entry of the manifest's `unreadable`."""
+        self.on_damage(range_id, f"{printable(key)} (already lost before the backup)")
+
     def on_damage(self, range_id: bytes, name: str) -> None:
         """Report a name that lacks some of its data."""
         self.damage_count += 1

@@ -86,11 +86,13 @@ class VolumeRestore:
         self._installation = installation
         self._backup = backup
         self._progress = progress
-        self._owner = on_behalf(owner["project_id"], owner["user_id"], is_admin=True)
+        self._owner = owner["project_id"], owner["user_id"]
         self._source = backup_volumes(RealEnv(), backup.reader, backup.files.volume_keys)
 
     async def _call(self, method: str, path: str, body: Row | None = None) -> Any:
-        return await call_api(self._installation, self._owner, method, path, body)
+        # The project may have lost its access to a network or a flavor since the backup.
+        caller = on_behalf(*self._owner, is_admin=path.startswith(VOLUME))
+        return await call_api(self._installation, caller, method, path, body)
 
     async def _exists(self, path: str) -> bool:
         with contextlib.suppress(NotFound):
@@ -126,7 +128,7 @@ class VolumeRestore:
             text = f"The data is restored. To finish, run `openstack {command} NAME`"
             raise Refused(error.code, f"{error.message} {text}") from None
         volume_id: str = created["volume"]["id"]
-        if properties := json.loads(row["image_metadata"]):
+        if properties := json.loads(row["image_metadata"] or "null"):
             action = {"os-set_image_metadata": {"metadata": properties}}
             await self._call("POST", f"{VOLUME}/volumes/{volume_id}/action", action)
         self._backup.report(f"restored volume {name} as {volume_id}")
@@ -192,11 +194,15 @@ class VolumeRestore:
             for port in [{"network_id": each} for each in network_ids] or self._ports_of(row):
                 try:
                     ports.append((await self._call("POST", PORTS, {"port": port}))["port"]["id"])
-                except NotFound as error:
-                    raise NotFound(error.code, f"{error.message} Pass --network ID.") from None
+                except Refused as error:
+                    raise Refused(error.code, f"{error.message} Pass --network ID.") from None
                 undo.push_async_callback(self._call, "DELETE", f"{PORTS}/{ports[-1]}")
             fields["networks"] = [{"port": port_id} for port_id in ports] or "none"
-            fields["block_device_mapping_v2"] = [await self._disk(disk, name) for disk in disks]
+            fields["block_device_mapping_v2"] = mappings = list[Row]()
+            for disk in disks:
+                mappings.append(await self._disk(disk, name))
+                path = f"{VOLUME}/volumes/{mappings[-1]['uuid']}"
+                undo.push_async_callback(self._call, "DELETE", path)
             created = await self._call("POST", f"{COMPUTE}/servers", {"server": fields})
             undo.pop_all()
         return str(created["server"]["id"])
@@ -208,13 +214,12 @@ class VolumeRestore:
         ):
             for port in self._backup.rows("network_port", "id = :id", id=nic["port_id"]):
                 groups = self._backup.rows("network_port_group", "port_id = :id", id=port["id"])
-                ports.append(
-                    {
-                        "network_id": port["network_id"],
-                        "port_security_enabled": bool(port["port_security_enabled"]),
-                        "security_groups": [group["group_id"] for group in groups],
-                    }
-                )
+                ports.append({"network_id": port["network_id"]})
+                ports[-1]["security_groups"] = [group["group_id"] for group in groups]
+                # Only the owner of a network may override its setting.
+                network = self._backup.find("network_network", port["network_id"])
+                if port["port_security_enabled"] != network["port_security_enabled"]:
+                    ports[-1]["port_security_enabled"] = bool(port["port_security_enabled"])
         return ports
 
     async def _disk(self, disk: Row, server_name: str) -> Row:

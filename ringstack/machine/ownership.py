@@ -16,6 +16,7 @@ from pathlib import Path
 
 from core.errors import Refused, RingstackError
 from core.installation import Installation
+from ringstack.machine.packaged import is_packaged
 from ringstack.machine.privileges import RootRequired
 
 
@@ -85,7 +86,8 @@ def check_ownership(installation: Installation) -> None:
         RootRequired: The command must re-run as root, which happens without confirmation.
         Refused: Another user owns part of the path, so re-running as root would be unsafe.
     """
-    _check_accessible(installation.data)
+    if not is_packaged(installation.data):  # For the package, the CLI advises `sudo ringstack`.
+        _check_accessible(installation.data)
     with contextlib.suppress(FileNotFoundError):
         if os.geteuid() in {0, installation.pid_file.stat().st_uid}:
             return

@@ -141,6 +141,8 @@ class DesiredSettings:
         sources: tuple[str, ...] = (OPTION, ENVIRONMENT, FILE, RETAINED)
         if self.shared is not None and self.is_shared(key):
             sources = (OPTION, FILE) if self.shared.is_edited(key, self.file) else (CLOUD,)
+            if key == "backup.recovery":  # A replaced file must not confirm a restore.
+                sources += (CLOUD,)
         layers = self._layers()
         return next((name for name in sources if key in layers[name]), DEFAULT)
 

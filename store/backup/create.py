@@ -7,14 +7,16 @@ page's ID follows from a scan of the index. The records of an unchanged page are
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import itertools
+from collections import Counter
 from collections.abc import AsyncIterator, Container, Coroutine, Iterable, Iterator
 
 import xxhash
 
 from core.ballot import BALLOT_BYTES
-from core.errors import Corrupt, Unavailable
+from core.errors import Corrupt, NotFound, Unavailable
 from core.limits import KIB, STRIPE_BYTES
 from objectd import maintenance_wire, wire
 from objectd.snapshot_wire import STATE, Body
@@ -23,6 +25,7 @@ from store.backup.packs import QUERY_IDS, Block, Packs, PackWriter, Progress
 from store.backup.snapshot import RingSnapshot, Row, SnapshotLost, SnapshotRange
 from store.blob.batch_read import ByteRange
 from store.blob.blobs import Blobs
+from store.cluster import Cluster
 from store.concurrent import map_concurrently, run_concurrently
 from store.layout import layout_of
 from store.objects.reader_leases import LEASE_RANGE
@@ -61,6 +64,7 @@ class RingCopy:
         self._record_count = 0
         self._unreadable: set[tuple[bytes, bytes]] = set()
         self._lost_blobs: set[bytes] = set()
+        self._earlier_losses: set[bytes] | None = None  # Those of the previous backup.
 
     async def run(self, created_us: int, skipped: Container[bytes]) -> Manifest:
         """Copy all ranges whose IDs are not `skipped`. The manifest has no archive yet.
@@ -203,16 +207,34 @@ class RingCopy:
 
     async def _confirm_loss(self, extent: Extent) -> None:
         """Raise Unavailable unless a blob was lost before the snapshot, and is not merely slow."""
-        cluster = self._snapshot.cluster
-        layout = layout_of(cluster.policies[extent.policy], extent.blob_size)
-        pieces = [(extent.blob, piece) for piece in sorted(set(layout.pieces))]
-        head, present = wire.encode(maintenance_wire.HaveCall(pieces)), set[tuple[bytes, int]]()
-        await self._snapshot.require_all_devices()
+        if self._earlier_losses is None:
+            repository, losses = self._packs.repository, set[bytes]()
+            with contextlib.suppress(Corrupt, NotFound):
+                losses.update((await repository.manifest(await repository.select(None))).lost_blobs)
+            self._earlier_losses = losses
+        if extent.blob not in self._earlier_losses:
+            await self._snapshot.require_all_devices()
+            blob = extent.blob, extent.policy, extent.blob_size
+            if await are_stored(self._snapshot.cluster, [blob]):
+                raise SnapshotLost
+
+
+async def are_stored(cluster: Cluster, blobs: Iterable[tuple[bytes, int, int]]) -> bool:
+    """Return True if the devices have enough pieces of each blob, given its ID, policy and size.
+
+    Raises:
+        Unavailable: A device does not respond.
+    """
+    layouts = {blob: layout_of(cluster.policies[policy], size) for blob, policy, size in blobs}
+    pieces = [(blob, piece) for blob in layouts for piece in sorted(set(layouts[blob].pieces))]
+    present = set[tuple[bytes, int]]()
+    for start in range(0, len(pieces), QUERY_IDS):
+        head = wire.encode(maintenance_wire.HaveCall(batch := pieces[start : start + QUERY_IDS]))
         for target in cluster.targets:
             reply = await call_for_body(target.link, wire.HAVE, target.device, head)
-            present.update(itertools.compress(pieces, maintenance_wire.decode_have(reply)))
-        if len(present) >= layout.enough:
-            raise SnapshotLost
+            present.update(itertools.compress(batch, maintenance_wire.decode_have(reply)))
+    counts = Counter(blob for blob, _ in present)
+    return all(counts[blob] >= layout.enough for blob, layout in layouts.items())
 
 
 def _page_id(rows: list[Row]) -> bytes:

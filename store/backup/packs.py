@@ -16,7 +16,7 @@ from functools import partial
 from typing import NamedTuple
 
 from core.env import Buffer
-from core.errors import Corrupt, NotFound
+from core.errors import Corrupt, NotFound, Unavailable
 from core.limits import KIB, MIB
 from store.backup.format import NONCE_BYTES, BlockHeader
 from store.backup.repository import Repository
@@ -87,20 +87,42 @@ class Packs:
         self.damaged: set[str] = set()
         self._blocks: OrderedDict[tuple[str, int], tuple[Block, int]] = OrderedDict()
         self._cached_bytes = 0
+        self._missing: set[str] = set()
+        self._listing = asyncio.Lock()
         index.rollback()
         index.executescript(SCHEMA)
 
     async def refresh(self, progress: Progress) -> None:
         """Make the index match the repository. A writer must have claimed the repository first."""
+        await self._list_files()
+        changed = self.remove("name NOT IN (SELECT name FROM file)")
+        self.remove("size IS NULL")  # The header was unreadable, and may have been repaired.
+        await self._add_new_packs(progress)
+        if changed + self.index.execute(RETIRE_QUERY).rowcount:
+            self._forget_complete()
+        self.index.commit()
+
+    async def check_present(self, progress: Progress) -> None:
+        """Raise Unavailable if a pack on which a new backup may rely has gone since `refresh`.
+
+        A listing is not atomic, so the first one may have shown a pack without its marker.
+        """
+        usable = set(self.select("NOT is_retired"))
+        await self.refresh(progress)
+        if usable.difference(self.select("NOT is_retired")):
+            text = "files of the repository have disappeared during the backup: try again"
+            raise Unavailable("BadRepository", text)
+
+    async def _list_files(self) -> None:
         index = self.index
         index.execute("DELETE FROM file")
         async for page in self.repository.target.files(self.directory):
             matches = filter(None, map(FILE.fullmatch, page))
             rows = [(*match.groups(), page[match[0]]) for match in matches]
             index.executemany("INSERT OR REPLACE INTO file VALUES (?, ?, ?)", rows)
-        changed = self.remove("name NOT IN (SELECT name FROM file)")
-        self.remove("size IS NULL")  # The header was unreadable, and may have been repaired.
-        index.execute(
+
+    async def _add_new_packs(self, progress: Progress) -> None:
+        self.index.execute(
             "INSERT OR IGNORE INTO pack (name, is_metadata) "
             "SELECT name, max(suffix IN ('.meta', '.copy')) FROM file GROUP BY name"
         )
@@ -108,9 +130,6 @@ class Packs:
         for start in range(0, len(unread), QUERY_IDS):
             progress(f"reading the index of the repository: {start:,} of {len(unread):,} packs")
             await map_concurrently(unread[start : start + QUERY_IDS], self._load, concurrency=8)
-        if changed + index.execute(RETIRE_QUERY).rowcount:
-            self._forget_complete()
-        index.commit()
 
     def _forget_complete(self) -> None:
         self.index.execute("DELETE FROM complete")
@@ -189,8 +208,11 @@ class Packs:
     async def _get(self, file: str, start: int = 0, length: int | None = None) -> bytes:
         try:
             return await self.repository.target.get(self.directory + file, start, length)
-        except NotFound:  # The empty result fails its verification.
-            return b""
+        except NotFound:
+            self._missing.add(file)
+        except Corrupt:
+            self.damaged.add(file)
+        return b""  # The empty result fails its verification.
 
     def _open(self, file: str, sealed: bytes | memoryview) -> Block:
         try:
@@ -201,13 +223,26 @@ class Packs:
 
     async def read(self, chunk_id: bytes) -> bytes:
         """Return a chunk from any of its copies, or raise Corrupt."""
-        for name, is_metadata, start, size in self.index.execute(
-            LOCATE_QUERY, (chunk_id,)
-        ).fetchall():
-            for file in Pack(0, name, is_metadata).files:
-                if (data := (await self._block(file, start, size)).get(chunk_id)) is not None:
-                    return bytes(data)
+        for _ in range(2):
+            gone: list[Pack] = []
+            copies = self.index.execute(LOCATE_QUERY, (chunk_id,)).fetchall()
+            for name, is_metadata, start, size in copies:
+                for file in (pack := Pack(0, name, is_metadata)).files:
+                    if (data := (await self._block(file, start, size)).get(chunk_id)) is not None:
+                        self.damaged.difference_update(*(each.files for each in gone))
+                        return bytes(data)
+                if self._missing.issuperset(pack.files):
+                    gone.append(pack)
+            await self._follow_prune(gone)
         raise Corrupt("DamagedBackup", "a pack of the repository is damaged or missing")
+
+    async def _follow_prune(self, gone: Sequence[Pack]) -> None:
+        """Index the new packs if one has gone since the last listing. A prune has rewritten it."""
+        query = "SELECT 1 FROM file WHERE name = ? AND suffix != '.retired'"
+        async with self._listing:
+            if any(self.index.execute(query, (pack.name,)).fetchone() for pack in gone):
+                await self._list_files()
+                await self._add_new_packs(lambda _: None)
 
     async def _block(self, file: str, start: int, size: int) -> Block:
         if (key := (file, start)) in self._blocks:

@@ -29,7 +29,7 @@ class Target(Protocol):
         ...
 
     async def get(self, name: str, start: int = 0, length: int | None = None) -> bytes:
-        """Return those of the requested bytes that a file has, or raise NotFound."""
+        """Return those of the requested bytes that a file has, or raise NotFound or Corrupt."""
         ...
 
     def files(self, directory: str) -> AsyncIterator[dict[str, int]]:

@@ -7,6 +7,7 @@ incremental. Both steps are idempotent, and the local index records their progre
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
 from functools import partial
 
@@ -16,7 +17,7 @@ from core.errors import Corrupt, Full, Unavailable
 from core.limits import MIB
 from core.rpc.frame import Frame
 from objectd import wire
-from store.backup.create import SMALL_BLOB_BYTES, Job
+from store.backup.create import SMALL_BLOB_BYTES, Job, are_stored
 from store.backup.format import Range, Record
 from store.backup.needed import NeededChunks
 from store.backup.packs import Pack, Progress
@@ -28,6 +29,7 @@ from store.layout import layout_of
 from store.repair.peers import call_for_body
 
 BATCH_RECORDS = 500
+SAMPLES = 2000
 CALL_TIMEOUT_S = 120.0
 ROW_BYTES = 512  # The space for the log header and the index row of a record or a piece.
 RESERVE_BYTES = 128 * MIB  # The space on each file system that devices do not use for data.
@@ -67,6 +69,12 @@ class RingRestore:
         self._index.execute("CREATE TABLE IF NOT EXISTS restored (id PRIMARY KEY) WITHOUT ROWID")
         await self._needed.add(self._reader.manifest)
         self._needed.locate()
+        query = "SELECT id, policy, size FROM needed WHERE pack = ? AND policy IS NOT NULL"
+        # A device may have been replaced, or a repaired page may need more of a pack.
+        for number, pack in enumerate(self._reader.packs.select("name IN restored")):
+            self._progress(f"checked {number:,} packs that are already restored")
+            if not await are_stored(self._cluster, self._index.execute(query, (pack.number,))):
+                self._index.execute("DELETE FROM restored WHERE id = ?", (pack.name,))
         await self._check_space()
 
     async def load(self) -> None:
@@ -74,25 +82,38 @@ class RingRestore:
         await run_concurrently(self._pack_jobs(), 3)
         await run_concurrently(self._record_jobs(), 4)
 
-    async def _check_space(self) -> None:
+    def _bytes_by_device(self) -> dict[int, float]:
+        """Estimate the data of each device from the placement of random IDs."""
+        cluster, needed = self._cluster, defaultdict[int, float](float)
         (record_bytes,) = self._index.execute(INLINE_QUERY).fetchone()
         record_bytes += ROW_BYTES * self._needed.record_count
-        needed = record_bytes * self._cluster.epoch.index_replicas
+        piece_bytes = defaultdict[tuple[int, int], float](float)  # By policy and number of pieces.
         for policy, size, count in self._index.execute(BLOBS_QUERY):
-            layout = layout_of(self._cluster.policies[policy], size)
-            needed += count * len(layout.pieces) * (size / layout.enough + ROW_BYTES)
+            layout = layout_of(cluster.policies[policy], size)
+            piece_bytes[policy, len(layout.pieces)] += count * (size / layout.enough + ROW_BYTES)
+        for sample in (cluster.env.random_bytes(16) for _ in range(SAMPLES)):
+            for target in cluster.index_replicas(sample).targets:
+                needed[target.device] += record_bytes / SAMPLES
+            for (policy, width), total in piece_bytes.items():
+                for target in cluster.blob_targets(sample, cluster.policies[policy])[:width]:
+                    needed[target.device] += total / SAMPLES
+        return needed
+
+    async def _check_space(self) -> None:
+        by_device, by_disk = self._bytes_by_device(), defaultdict[object, float](float)
         nodes = {device.id: device.node for device in self._cluster.epoch.devices}
-        free = {}
         for target in self._cluster.placement.processes:
             for status in wire.decode_status(await call_for_body(target.link, wire.STATUS, 0, b"")):
                 disk = nodes.get(status.device), status.file_system or status.device
-                free[disk] = max(0, status.free_bytes - RESERVE_BYTES)
-        if needed > sum(free.values()):
-            raise Full(
-                "InsufficientStorage",
-                f"the backup needs {needed / MIB:,.0f} MiB with its replicas, but the devices have "
-                f"{sum(free.values()) // MIB:,} MiB free: add devices or nodes",
-            )
+                by_disk[disk] += by_device[status.device]
+                if by_disk[disk] > (free := max(0, status.free_bytes - RESERVE_BYTES)):
+                    raise Full(
+                        "InsufficientStorage",
+                        f"the backup needs {sum(by_device.values()) / MIB:,.0f} MiB with its "
+                        f"replicas. The disk of device {status.device} would get at least "
+                        f"{by_disk[disk] / MIB:,.0f} MiB, but has {free // MIB:,} MiB free: add "
+                        "devices or nodes",
+                    )
 
     # -- Blobs ------------------------------------------------------------------------------------
 
@@ -125,9 +146,8 @@ class RingRestore:
         for start in range(0, len(calls), BATCH_RECORDS):
             _check(await _call_all(wire.PUT_BLOB, calls[start : start + BATCH_RECORDS]))
         await map_concurrently(large, lambda write: write(), concurrency=len(large) // 8 + 1)
-        if self._reader.packs.damaged.isdisjoint(pack.files):
-            self._index.execute("INSERT INTO restored VALUES (?)", (pack.name,))
-            self._index.commit()
+        self._index.execute("INSERT INTO restored VALUES (?)", (pack.name,))
+        self._index.commit()
 
     # -- Records ----------------------------------------------------------------------------------
 
@@ -201,6 +221,7 @@ async def _call_all(operation: int, calls: Sequence[Call]) -> list[Frame]:
 
 def _check(replies: Sequence[Frame]) -> None:
     if wire.FULL in (statuses := {frame.status for frame in replies}):
-        raise Full("InsufficientStorage", "a device is full: add devices or nodes")
+        text = "a device is full: add devices or nodes, and run `ringstack ring apply`"
+        raise Full("InsufficientStorage", text)
     if statuses != {wire.OK}:
         raise Unavailable("NotStored", "a device did not store the data: see `ringstack doctor`")

@@ -21,7 +21,7 @@ import pytest
 
 from bench.peers.s3 import MinioPeer
 from core.backup_status import REPOSITORY, read_status
-from core.errors import NotFound
+from core.errors import NotFound, Unavailable
 from core.installation import Installation
 from core.settings.backup import BackupSettings
 from ringstack.backup.adopt import open_volumes
@@ -84,6 +84,15 @@ def test_targets_have_the_same_contract(kind: str, tmp_path: Path) -> None:
         asyncio.run(check(MemoryTarget() if kind == "memory" else open_target(settings)))
 
 
+def test_directory_target_detects_an_unmounted_file_system(tmp_path: Path) -> None:
+    (root := tmp_path / "nas").mkdir()
+    asyncio.run((target := open_target(BackupSettings(repository=str(root)))).put("a/b", b""))
+    root.rename(tmp_path / "unmounted")
+    root.mkdir()
+    with pytest.raises(Unavailable, match="unmounted or replaced"):
+        asyncio.run(target.put("a/c", b""))
+
+
 def test_scheduled_backup_needs_no_deletion_and_keeps_its_bandwidth(site: Site) -> None:
     (far := site.machine("far")).up()
     aws(far, "s3").create_bucket(Bucket="far", ObjectLockEnabledForBucket=True)
@@ -130,6 +139,8 @@ def test_rehearsal_on_three_nodes_has_no_outside_effect_until_it_is_confirmed(si
     assert "storage policy" not in first.command(*site.restore)
     for node in (nodes := site.clouds[1:]):
         node.down()
+        file = node.data / "ringstack.toml"  # Configuration management replaces the file.
+        file.write_text(re.sub(r"(?m)^recovery = .*", "", file.read_text()))
         node.up()
         assert node.env["AWS_ENDPOINT_URL"].startswith("https")
         node.env["AWS_ENDPOINT_URL"] = node.env["AWS_ENDPOINT_URL"].replace("https", "http")
@@ -174,6 +185,7 @@ def test_prefix_and_volume_return_under_new_names_and_exclusions_apply(site: Sit
     volume_id = openstack("volume list -f value -c ID")
     openstack("role add --user admin --project demo member")
     scratch = openstack("--os-project-name demo volume create --size 1 scratch -f value -c id")
+    openstack("volume create --size 1 blank")
     assert "absent in backup.exclude" in cloud.command("backup", "create")
 
     restore = ("backup", "restore-bucket", "vault/b/", "vault/again/")
@@ -188,6 +200,11 @@ def test_prefix_and_volume_return_under_new_names_and_exclusions_apply(site: Sit
     (new_id,) = asyncio.run(stored_ids()) - before
     assert asyncio.run(read(new_id, len(disk))) == disk
     assert openstack("volume show again -f value -c status") == "available"
+    cloud.command("backup", "restore-volume", "blank", "blank-again")
+    deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:GetObject"}
+    policy = {"Statement": [deny | {"Resource": "arn:aws:s3:::vault/b/*"}]}
+    s3.put_bucket_policy(Bucket="vault", Policy=json.dumps(policy))
+    assert "could expose" in failure(cloud, *restore[:3], "vault/public/")
 
     cloud.down()
     (cloud := site.machine("restored")).command(*site.restore)
@@ -221,7 +238,9 @@ def test_bad_keys_disks_and_packs_give_clear_errors(site: Site) -> None:
         pack.seek(2 * MIB)
         pack.write(b"damage")
     (lost,) = re.findall("damaged: admin/photos/(.)", failure(restored, *site.restore))
-    restored.up()
+    assert "cloud is restored" in failure(restored, *site.restore, "--accept-damage")
+    assert "recovery" not in (restored.data / "ringstack.toml").read_text()
+    assert "backup confirm" in restored.up()
     intact = aws(restored, "s3").get_object(Bucket="photos", Key="ab".replace(lost, ""))
     assert intact["Body"].read() == body
     assert f"damaged: admin/photos/{lost}" in failure(cloud, "backup", "verify")

@@ -19,6 +19,7 @@ from store.record import ListQuery
 from tests.unit.store.cloud import A, Cloud, on_cloud
 
 Step = Callable[[], Awaitable[Any]]
+Index = sqlite3.Connection | None
 KEY, CLOUD_ID = "recovery key", "0" * 16
 
 
@@ -78,8 +79,8 @@ class Writer:
     def __del__(self) -> None:
         self._index.close()
 
-    def packs(self) -> Packs:
-        return Packs(Repository(self._proxy.env, self._target, KEY), self._index)
+    def packs(self, index: Index = None) -> Packs:
+        return Packs(Repository(self._proxy.env, self._target, KEY), index or self._index)
 
     async def back_up(self, during: Step = nothing, while_paused: Step = nothing) -> str:
         packs, snapshot = self.packs(), RingSnapshot(self._proxy.links)
@@ -89,25 +90,28 @@ class Writer:
             await during()
             manifest = await RingCopy(snapshot, packs, writer, ignore).run(0, ())
         self.sent_bytes = writer.sent_bytes
+        await packs.check_present(ignore)
         return await packs.repository.commit(manifest)
 
     async def prune(self, *expired: str) -> int:
         await (packs := self.packs()).repository.claim(CLOUD_ID)
         return await prune(packs, expired, ignore)
 
-    async def reader(self, name: str) -> BackupReader:
-        await (packs := self.packs()).refresh(ignore)
+    async def reader(self, name: str, index: Index = None) -> BackupReader:
+        await (packs := self.packs(index)).refresh(ignore)
         return BackupReader(packs, await packs.repository.manifest(name))
 
 
-def on_restored(target: MemoryTarget, name: str, check: Callable[[Cloud, list[str]], Any]) -> Any:
+def on_restored(
+    target: MemoryTarget, name: str, check: Callable[[Cloud, list[str]], Any], index: Index = None
+) -> Any:
     """Restore a backup on three devices, and await `check` with the names that are damaged."""
 
     async def scenario(cloud: Cloud) -> Any:
         damaged, node = list[str](), Writer(cloud, target)
         links = cloud.cluster.proxies[0].links
         restore = RingRestore(
-            await node.reader(name), links, ignore, lambda _, n: damaged.append(n)
+            await node.reader(name, index), links, ignore, lambda _, n: damaged.append(n)
         )
         await restore.plan()
         await restore.load()

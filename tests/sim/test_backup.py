@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import itertools
 import random
+import sqlite3
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
@@ -208,6 +209,43 @@ async def lost_pack(cloud: Cloud, target: MemoryTarget) -> Outcome:
     return {name: [{"a": OLD}] for name in (first, await writer.back_up())}
 
 
+def data_files(target: MemoryTarget) -> list[str]:
+    return [name for name in target.stored if name.endswith(".data")]
+
+
+async def pack_vanishes(cloud: Cloud, target: MemoryTarget) -> Outcome:
+    await cloud.put("a", OLD)
+    await (writer := Writer(cloud, target)).back_up()
+    with contextlib.suppress(Unavailable):
+        return {await writer.back_up(lambda: target.delete(*data_files(target))): [{"a": OLD}]}
+    return {}
+
+
+async def sparse_pack(cloud: Cloud, writer: Writer) -> tuple[str, str]:
+    """Create two backups. The second has only the object "a", which is half of a pack."""
+    for name in "ab":
+        await cloud.put(name, OLD)
+    first = await writer.back_up()
+    await cloud.store.delete_object(object_name("b"))
+    return first, await writer.back_up()
+
+
+async def damaged_duplicate(cloud: Cloud, target: MemoryTarget) -> Outcome:
+    """A prune is killed after it has rewritten a pack, and the new pack is then damaged."""
+
+    async def fail() -> None:
+        raise Unavailable("Killed", "")
+
+    first, second = await sparse_pack(cloud, writer := Writer(cloud, target))
+    target.once("delete", ".data", fail)
+    with pytest.raises(Unavailable):
+        await writer.prune(first)
+    _, new = data_files(target)
+    target.stored[new] = target.stored[new][:-8] + bytes(8)
+    await writer.prune()
+    return {second: [{"a": OLD}]}
+
+
 HISTORIES: list[tuple[str, History]] = [
     ("backup-unpaused", partial(slow_takes, 0.2)),
     ("backup-expired-pause", partial(slow_takes, 1.5)),
@@ -222,6 +260,8 @@ HISTORIES: list[tuple[str, History]] = [
     ("backup-claim-unchecked", prune_during_backup),
     ("backup-claim-unchecked", partial(backup_during_prune, ("delete", "backups/"))),
     ("backup-retired-unmarked", partial(backup_during_prune, ("delete", "packs/"))),
+    ("backup-packs-unchecked", pack_vanishes),
+    ("backup-copy-unverified", damaged_duplicate),
     ("backup-trusts-lost-pack", lost_pack),
 ]
 
@@ -355,6 +395,56 @@ def test_failure_at_every_request_spares_the_completed_backups(
     play(history)
 
 
+def test_prune_frees_a_full_repository_and_a_reader_follows_it() -> None:
+    async def history(cloud: Cloud, target: MemoryTarget) -> Outcome:
+        async def check_space(operation: str, name: str) -> None:
+            is_full = sum(map(len, target.stored.values())) > capacity - len(OLD)
+            if is_full and operation == "put" and name.endswith(".data"):
+                raise Full("RepositoryFull", "")
+
+        await cloud.put("a", NEW)
+        oldest = await (writer := Writer(cloud, target)).back_up()
+        first, second = await sparse_pack(cloud, writer)
+        reader = await (checker := Writer(cloud, target)).reader(second)
+        capacity, target.before = sum(map(len, target.stored.values())), check_space
+        assert await writer.prune(oldest, first) > len(NEW)
+        await verify(reader, 1, ignore, lambda *at: pytest.fail(str(at)))
+        assert not reader.packs.damaged
+        del checker
+        return {second: [{"a": OLD}]}
+
+    play(history)
+
+
+@pytest.mark.parametrize("is_indexed", [False, True])
+def test_unreadable_pack_is_reported_and_survives_a_prune(is_indexed: bool) -> None:
+    async def history(cloud: Cloud, target: MemoryTarget) -> Outcome:
+        async def fail(operation: str, name: str) -> None:
+            if operation == "get" and name.endswith(".data"):
+                raise Corrupt("DamagedBackup", "Input/output error")
+
+        first, second = await sparse_pack(cloud, writer := Writer(cloud, target))
+        target.before, damaged = fail, []
+        await (writer if is_indexed else Writer(cloud, target)).prune(first)
+        await verify(await writer.reader(second), 1, ignore, lambda _, name: damaged.append(name))
+        assert damaged == ["a"]
+        return {second: [{"a": OLD}]}
+
+    play(history)
+
+
+def test_repeated_restore_fills_replaced_devices() -> None:
+    async def back_up(cloud: Cloud) -> str:
+        await cloud.put("a", OLD)
+        return await Writer(cloud, target).back_up()
+
+    target = MemoryTarget()
+    name = on_cloud(back_up)
+    with contextlib.closing(sqlite3.connect(":memory:")) as index:
+        for _ in range(2):
+            assert on_restored(target, name, contents, index) == {"a": OLD}
+
+
 def test_damaged_files_cost_only_their_own_objects(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pack_module, "BLOCK_BYTES", 1000)
     target = MemoryTarget()
@@ -392,14 +482,19 @@ def test_unchanged_ranges_are_neither_scanned_nor_sent(monkeypatch: pytest.Monke
 def test_data_that_the_cloud_has_lost_is_listed_and_the_rest_is_saved() -> None:
     async def history(cloud: Cloud, target: MemoryTarget) -> Any:
         await cloud.put("a", OLD)
+        flawless = await Writer(cloud, target).back_up()
         cloud.store.blobs.drop(
             (e.blob, e.policy) for e in (await cloud.put("b", NEW)).record.blobs()
         )
         await asyncio.sleep(1)
         writer = Writer(cloud, target)
-        for _ in range(2):
+        for number in range(2):
+            if number:  # A known loss does not stop the backup of a degraded cloud.
+                cloud.kill(0)
             reader = await writer.reader(name := await writer.back_up())
             assert [key for _, key in reader.manifest.unreadable] == [b"b"]
+        (expired,) = await Retention(1, 0, 0, 0).expired_in(reader.packs.repository)
+        assert expired not in {flawless, name}
         return {name: [{"a": OLD, "b": None}]}
 
     play(history)

@@ -35,7 +35,6 @@ from ringstack.noded.backup.repository_job import occasionally, open_packs, open
 from ringstack.noded.backup.targets import open_target
 from ringstack.settings.desired import DesiredSettings
 from store.backup.needed import verify
-from store.backup.reader import printable
 from store.backup.repository import Repository
 from store.connect import connect
 from store.record import ObjectName
@@ -79,7 +78,7 @@ def _check_undamaged(backup: StoredBackup) -> None:
 
 def _report_gaps(backup: StoredBackup) -> None:
     for range_id, key in backup.reader.manifest.unreadable:
-        backup.on_damage(range_id, f"{printable(key)} (already lost before the backup)")
+        backup.on_gap(range_id, key)
 
 
 def verify_backup(installation: Installation, name: str | None, key: str, percent: int) -> None:
@@ -135,7 +134,7 @@ def prune(data: Path, forget: tuple[str, ...], *, dry_run: bool) -> None:
 def _set_recovery(installation: Installation, state: str) -> None:
     """Change `backup.recovery` on all nodes, without applying any other pending setting."""
     desired, config = resolve(installation, {}), installation.config()
-    desired.assign({"backup.recovery": state or None})
+    desired.assign({"backup.recovery": None})
     settings = msgspec.structs.replace(config.backup, recovery=state)
     config = msgspec.structs.replace(config, backup=settings)
     if desired.shared is None:
@@ -152,6 +151,7 @@ def _set_recovery(installation: Installation, state: str) -> None:
 @backup_option
 @click.option("--list", "only_list", is_flag=True, help="Only list the repository's backups.")
 @click.option("--no-data", is_flag=True, help="Stop before the data, so that more nodes can join.")
+@click.option("--accept-damage", is_flag=True, help="Finish although some packs are damaged.")
 def restore_cloud(
     data: Path,
     key_file: TextIO | None,
@@ -160,6 +160,7 @@ def restore_cloud(
     *,
     only_list: bool,
     no_data: bool,
+    accept_damage: bool,
 ) -> None:
     """Restore the whole cloud on an empty machine.
 
@@ -188,7 +189,7 @@ def restore_cloud(
         with open_packs(source, directory / repository_job.INDEX_FILE) as packs:
             async with open_backup(packs, name, key, click.echo, occasionally(notice)) as backup:
                 notice(f"restoring backup {name}: {coverage(backup.reader.manifest.excluded)}")
-                await _restore_site(desired, backup, no_data=no_data)
+                await _restore_site(desired, backup, no_data=no_data, accept_damage=accept_damage)
                 return backup
 
     was_running = installation.supervisor_pid() is not None
@@ -206,7 +207,9 @@ def restore_cloud(
     _check_undamaged(backup)
 
 
-async def _restore_site(desired: DesiredSettings, backup: StoredBackup, *, no_data: bool) -> None:
+async def _restore_site(
+    desired: DesiredSettings, backup: StoredBackup, *, no_data: bool, accept_damage: bool
+) -> None:
     from ringstack.backup.new_site import NewSite, inherit_settings
 
     installation, site = desired.installation, NewSite(desired.installation, backup)
@@ -230,6 +233,12 @@ async def _restore_site(desired: DesiredSettings, backup: StoredBackup, *, no_da
             stack.callback(supervisor.wait)
             stack.callback(supervisor.terminate)
         await site.load(occasionally(notice))
+        if backup.damage_count and not accept_damage:
+            raise Corrupt(
+                "DamagedBackup",
+                f"everything except {backup.damage_count} damaged entries is loaded. Repair the "
+                "repository and repeat the command, or add --accept-damage to finish without them",
+            )
         await asyncio.to_thread(_set_recovery, installation, UNCONFIRMED)
 
 

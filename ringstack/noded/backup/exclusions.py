@@ -95,10 +95,12 @@ class Exclusions:
         self.ranges.update(*(ranges_of(containers[name]) for name in self.volumes))
 
     async def _clones_of(self, container: ContainerRecord) -> set[str]:
-        clones, blobs = set[str](), Blobs(self._snapshot.cluster)
+        # A volume whose state cannot be read may have clones, so it is included.
+        clones, blobs = {"unknown"}, Blobs(self._snapshot.cluster)
         range_id = names.container_range(container.incarnation, OBJECTS)
         async for body in self._bodies(range_id, STATE.encode()):
             parts = [await blobs.read(each, 0, each.length) for each in names.blobs_of(body.meta)]
             pins = volume_state.decode_state(body.inline + b"".join(parts)).pins
+            clones.discard("unknown")
             clones.update(pin.id for pin in pins if pin.kind == volume_state.CLONE)
         return clones

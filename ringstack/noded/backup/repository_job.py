@@ -191,6 +191,7 @@ class DataBackup:
             await packs.refresh(self._progress)
             async with writing(packs) as writer:
                 manifest = await self._copy_with_retries(packs, writer)
+            await packs.check_present(self._progress)
             name = await packs.repository.commit(manifest)
         disks = (os.stat(path).st_dev for path in (location, installation.data))  # noqa: PTH116
         is_local = location.startswith("/") and len(set(disks)) == 1
@@ -229,11 +230,16 @@ class DataBackup:
                 await snapshot_sqlite_at(installation.database_file, database, moment)
             else:
                 raise NotFound("NoDatabase", "the database is missing: see `ringstack doctor`")
-            archive = await self._store_archive(database, packs.repository, writer)
+            staged = await asyncio.to_thread(self._stage_archive, database, packs.repository)
             omitted = Exclusions(snapshot)
             await omitted.resolve(self._config.backup.exclude, database, self._report)
             copy = RingCopy(snapshot, packs, writer, self._progress)
             manifest = await copy.run(created_us, omitted.ranges)
+            archive = []
+            with staged.open("rb") as file:  # It comes last, because no other attempt can reuse it.
+                while data := file.read(STRIPE_BYTES):
+                    archive.append(content_id(data))
+                    await writer.add({archive[-1]: data}, is_metadata=True)
         return replace(
             manifest,
             archive=archive,
@@ -241,24 +247,13 @@ class DataBackup:
             excluded_volumes=sorted(omitted.volumes),
         )
 
-    async def _store_archive(
-        self, database: Path, repository: Repository, writer: PackWriter
-    ) -> list[bytes]:
-        def create() -> Path:
-            with staged_archive(self._installation, snapshot=database) as (path, manifest):
-                job.check_has_keys(self._installation, manifest)
-                return path.rename(self._scratch / path.name)
-
-        ids = []
-        with (await asyncio.to_thread(create)).open("rb") as file:
+    def _stage_archive(self, database: Path, repository: Repository) -> Path:
+        with staged_archive(self._installation, snapshot=database) as (path, manifest):
+            job.check_has_keys(self._installation, manifest)
             if Cipher(ensure_key(self._installation)).directory != repository.cipher.directory:
-                raise Conflict(
-                    "KeyChanged", "the recovery key changed during the backup: try again"
-                )
-            while data := file.read(STRIPE_BYTES):
-                ids.append(content_id(data))
-                await writer.add({ids[-1]: data}, is_metadata=True)
-        return ids
+                text = "the recovery key changed during the backup: try again"
+                raise Conflict("KeyChanged", text)
+            return path.rename(self._scratch / path.name)
 
 
 async def expired_backups(installation: Installation) -> list[str]:
@@ -267,7 +262,7 @@ async def expired_backups(installation: Installation) -> list[str]:
     retention = Retention(
         NEWEST_KEPT, settings.keep_days, settings.keep_weeks, settings.keep_months
     )
-    return retention.expired(await open_repository(installation).backups())
+    return await retention.expired_in(open_repository(installation))
 
 
 async def prune_repository(installation: Installation, names: Sequence[str], show: Progress) -> str:
@@ -284,20 +279,19 @@ def run_scheduled(installation: Installation, report: Report) -> bool:
     except Conflict as busy:
         report(busy.message)
         return True
-    # A backup that lacks data must not displace the older backups that still have it.
-    if not is_flawless or not installation.config().backup.prune:
+    if not installation.config().backup.prune:
         return is_flawless
-    try:
+    try:  # A failed backup is followed by a prune too, because the repository may be full.
         if expired := uvloop.run(expired_backups(installation)):
             report(uvloop.run(prune_repository(installation, expired, lambda _: None)))
     except Forbidden as error:
         report(f"expired backups were kept, because deletion is not permitted: {error.message}")
     except RingstackError as error:
-        text = f"the backup is complete, but the prune failed: {error.message}"
-        record_result(installation, {}, {REPOSITORY: text})
-        report(text)
+        report(text := f"the prune failed: {error.message}")
+        if is_flawless:
+            record_result(installation, {}, {REPOSITORY: f"the backup is complete, but {text}"})
         return False
-    return True
+    return is_flawless
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ from lxml import etree
 from blockd.backup.s3_target import PARSER_OPTIONS
 from core.aws.s3_signature import Account, authorization, path_of
 from core.aws.sigv4 import UNSIGNED_PAYLOAD, canonical_query
-from core.errors import Forbidden, Full, NotFound, Refused, Unavailable
+from core.errors import Corrupt, Forbidden, Full, NotFound, Refused, Unavailable
 from core.http.client import Reply
 from core.http.external_client import ExternalClient
 from core.limits import KIB, MIB
@@ -70,14 +70,25 @@ class DirectoryTarget:
 
     def __init__(self, settings: BackupSettings) -> None:
         self._root = Path(settings.repository)
+        self._first_stat: os.stat_result | None = None
         self._bandwidth = Bandwidth(settings.bandwidth_mbit_s)
+
+    def _check_mounted(self) -> None:
+        """Raise Unavailable unless the directory is the same as at its first use."""
+        if not self._root.is_dir():
+            text = f"the repository {self._root} does not exist: create or mount it"
+            raise Unavailable("NoRepository", text)
+        self._first_stat = self._first_stat or self._root.stat()
+        if not os.path.samestat(self._first_stat, self._root.stat()):
+            raise Unavailable("NoRepository", f"{self._root} was unmounted or replaced: mount it")
 
     async def _run(self, action: Callable[[], T]) -> T:
         def run() -> T:
-            if not self._root.is_dir():
-                text = f"the repository {self._root} does not exist: create or mount it"
-                raise Unavailable("NoRepository", text)
-            return action()
+            self._check_mounted()
+            try:
+                return action()
+            finally:
+                self._check_mounted()
 
         try:
             return await asyncio.wait_for(asyncio.to_thread(run), TIMEOUT_S)
@@ -97,9 +108,14 @@ class DirectoryTarget:
 
     async def get(self, name: str, start: int = 0, length: int | None = None) -> bytes:
         def read() -> bytes:
-            with (self._root / name).open("rb") as file:
-                file.seek(start)
-                return file.read(length and min(length, os.fstat(file.fileno()).st_size))
+            try:
+                with (self._root / name).open("rb") as file:
+                    file.seek(start)
+                    return file.read(length and min(length, os.fstat(file.fileno()).st_size))
+            except OSError as error:
+                if error.errno not in {errno.EIO, errno.EBADMSG, errno.EUCLEAN}:
+                    raise
+                raise Corrupt("DamagedBackup", f"cannot read {name}: {error.strerror}") from None
 
         return await self._run(read)
 

@@ -135,6 +135,16 @@ async def attach(service: Service, node_id: str) -> None:
         await volumes.attachment_complete(db, attachment_id)
 
 
+async def reconnect(service: Service, node_id: str) -> None:
+    """Export an attached root volume again, if a restore on new machines has ended its export."""
+    async with service.database.read() as db:
+        target = await _root_target(db, node_id)
+        is_attached = target is not None and await _is_attached(db, service, target)
+        is_exported = await root_export(db, service, node_id) is not None
+    if is_attached and not is_exported:
+        await attach(service, node_id)
+
+
 async def detach(service: Service, node_id: str) -> None:
     """Close a node's export and delete its attachment. Call this outside any transaction.
 

@@ -15,7 +15,7 @@ from core.jobs.worker import Finish
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.table import Partial
-from ringstack.services.baremetal import states, tables
+from ringstack.services.baremetal import diskless, states, tables
 from ringstack.services.baremetal.conductor import records
 from ringstack.services.baremetal.conductor.machine import Machine, controller_of
 from ringstack.services.baremetal.drivers.catalog import DRIVERS
@@ -34,6 +34,8 @@ async def change_power(service: Service, job: JobRow) -> Finish:
     async with service.database.read() as db:
         node = await records.get_node(db, job["subject_id"])
     target = job["parameters"]["target"]
+    if node["provision_state"] == states.ACTIVE and states.POWER_RESULTS[target] == states.POWER_ON:
+        await diskless.reconnect(service, node["id"])
     await Machine(service, node).switch(target, job["parameters"]["timeout_s"])
 
     async def finish(db: Connection) -> None:
