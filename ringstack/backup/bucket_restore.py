@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import AsyncIterator, Mapping
 
 from msgspec.structs import replace
@@ -16,6 +17,8 @@ from proxy.bucket_directory import BucketDirectory
 from proxy.encryption import bucket_default
 from proxy.encryption.key_wrapper import KeyWrapper
 from proxy.s3 import lifecycle
+from proxy.s3.operations.bucket import check_name
+from proxy.s3.protocol.errors import S3Error
 from ringstack.backup.stored_backup import StoredBackup
 from store import names, object_lock
 from store.backup.create import Job
@@ -98,12 +101,22 @@ class BucketRestore:
                     progress(f"restored {self.restored_count:,} keys")
                     yield self._try_key(bucket, shard.range_id, record)
 
+        if prefix and not await self._has_prefix(bucket, prefix):
+            raise NotFound("NotInBackup", f"no key in the backup starts with {self._source.name}")
         container_pins.begin()  # A later bucket of the same name must not receive the objects.
         await self._prepare(bucket)
         if not skip_existing and await self._first_key(self._destination.name) is not None:
             text = "the destination has objects: choose a new name, or pass --skip-existing"
             raise Conflict("DestinationExists", text)
         await run_concurrently(jobs(), CONCURRENCY)
+
+    async def _has_prefix(self, bucket: ContainerRecord, prefix: bytes) -> bool:
+        with contextlib.suppress(Corrupt):  # The restore itself reports the damage.
+            for shard in shards_of(bucket):
+                async for _ in self._reader.records(shard.range_id, prefix):
+                    return True
+            return False
+        return True
 
     async def _prepare(self, bucket: ContainerRecord) -> None:
         account, name = self._destination[:2]
@@ -115,6 +128,11 @@ class BucketRestore:
                 for key, value in bucket.attributes.items()
                 if self._all_settings or key in HARMLESS_SETTINGS
             }
+            if name != self._source.container:
+                try:
+                    check_name(name)
+                except S3Error:
+                    raise Refused("BadName", f"{name} is not a valid bucket name") from None
             policy = self._cluster.policies[bucket.policy].name
             await self._store.create_container(
                 account, name, policy=policy, change=self._settings, only_new=True

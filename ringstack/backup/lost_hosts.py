@@ -32,7 +32,13 @@ HOST_QUERIES = {
     "network_host": "SELECT host FROM network_host",
 }
 _ON_LOST_HOST = "host IN (SELECT name FROM compute_host WHERE disabled_reason = :reason)"
-_EXCLUDED = "engine_id IN (SELECT value FROM json_each(:volumes))"
+_EXCLUDED = ":volumes = 'null' OR engine_id IN (SELECT value FROM json_each(:volumes))"
+# Only servers and bare-metal nodes connect to their volumes again.
+DETACH_CLIENTS = (
+    "DELETE FROM block_attachment WHERE instance_id IS NULL AND host NOT LIKE 'baremetal-%'",
+    """UPDATE block_volume SET status = 'available' WHERE status IN ('in-use', 'attaching')
+    AND id NOT IN (SELECT volume_id FROM block_attachment)""",
+)
 UPDATES = {
     "compute_host": "disabled = 1, forced_down = 1, heartbeat_us = 0, disabled_reason = :reason",
     "compute_server": f"""
@@ -46,13 +52,15 @@ UPDATES = {
     "block_attachment": "connection = NULL",
     "block_volume": f"status = 'error' WHERE {_EXCLUDED}",
     "block_snapshot": f"status = 'error' WHERE {_EXCLUDED}",
+    "image_image": "status = 'deactivated' WHERE status = 'active' AND :volumes = 'null'",
 }
 
 
-def mark_hosts_lost(path: Path, suffix: str, excluded_volumes: Sequence[str]) -> None:
+def mark_hosts_lost(path: Path, suffix: str, excluded_volumes: Sequence[str] | None) -> None:
     """Adjust a SQLite database: append `suffix` to the host names, and stop all servers.
 
-    The volumes that the backup has omitted get the status `error`.
+    The volumes that the backup has omitted get the status `error`. None means that the backup has
+    no data at all, so the images are deactivated too.
     """
     values = {"reason": LOST_SITE, "suffix": suffix, "volumes": json.dumps(excluded_volumes)}
     with contextlib.closing(sqlite3.connect(path)) as database, database:
@@ -65,6 +73,8 @@ def mark_hosts_lost(path: Path, suffix: str, excluded_volumes: Sequence[str]) ->
             if table in tables:
                 rename = f"UPDATE {table} SET {column} = ? WHERE {column} = ?"  # noqa: S608
                 database.executemany(rename, [(host + suffix, host) for host in hosts])
+        for statement in DETACH_CLIENTS if "block_attachment" in tables else ():
+            database.execute(statement)
         for table, change in UPDATES.items():
             if table in tables:
                 database.execute(f"UPDATE {table} SET {change}", values)  # noqa: S608

@@ -175,7 +175,8 @@ class NewSite:
         (convert_snapshot if self._original.database else shutil.copyfile)(
             backup.database, database
         )
-        mark_hosts_lost(database, f".lost-{manifest.epoch}", manifest.excluded_volumes)
+        omitted = manifest.excluded_volumes if manifest.ranges else None
+        mark_hosts_lost(database, f".lost-{manifest.epoch}", omitted)
         copy_durably(database, installation.database_file)
         mark_shown(installation)
         write_durably(backup_directory(installation) / UNCHECKED_RESTORE, b"")

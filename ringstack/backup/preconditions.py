@@ -72,7 +72,8 @@ def missing_devices_error(missing: Sequence[Path]) -> NotFound:
     return NotFound(
         "NoDevice",
         f"there is no device in {', '.join(map(str, missing))}: mount the disks there. If they are "
-        "lost, pass --allow-missing-devices",
+        "lost, pass --allow-missing-devices. If the cloud has lost all devices, use `ringstack "
+        "backup restore-cloud`",
     )
 
 

@@ -41,6 +41,7 @@ from ringstack.noded.cluster_state.checkout import has_controllers
 from ringstack.noded.database_cluster.record import is_managed
 from ringstack.noded.primary import membership_of
 from ringstack.settings.file import SettingsFile
+from store.connect import ring_of
 
 Report = Callable[[str], None]
 
@@ -284,6 +285,8 @@ class Restore:
             self._report(device_cluster_record.outdated_directory_message(self._target, renamed))
         present, missing = preconditions.partition_devices(staged)
         preconditions.check_devices_belong(present, installation_id)
+        if missing and not present and len(ring_of(staged).devices) == len(missing):
+            self._report("if no device returns, use `ringstack backup restore-cloud` instead")
         if missing and not self._options.allow_missing_devices:
             raise preconditions.missing_devices_error(missing)
         for device in local_devices(staged):

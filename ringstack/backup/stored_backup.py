@@ -17,11 +17,18 @@ from core.real import make_directory
 from core.rpc import queue_wire
 from ringstack.noded.backup import archive
 from ringstack.noded.backup.job import Report
-from ringstack.noded.backup.repository_job import INDEX_FILE, open_packs, open_repository
+from ringstack.noded.backup.repository_job import (
+    INDEX_FILE,
+    add_archive,
+    open_packs,
+    open_repository,
+)
 from ringstack.noded.backup.snapshot import check_integrity, snapshot_sqlite, table_names
 from store import log_objects
-from store.backup.packs import Packs, Progress
+from store.backup.format import Manifest
+from store.backup.packs import Packs, Progress, writing
 from store.backup.reader import BackupReader, printable
+from store.backup.repository import Repository
 
 ACCOUNT_LABELS = {log_objects.ACCOUNT: "volume", queue_wire.ACCOUNT: "queues", ".meters": "metrics"}
 
@@ -116,3 +123,12 @@ def reading_packs(installation: Installation, key: str) -> Iterator[Packs]:
                 Path(scratch, INDEX_FILE).unlink(missing_ok=True)
         with open_packs(open_repository(installation, key), Path(scratch, INDEX_FILE)) as packs:
             yield packs
+
+
+async def import_archive(repository: Repository, path: Path, created_us: int) -> None:
+    """Store an archive in an empty repository, as a backup without any data."""
+    await repository.claim("0" * 16)
+    with contextlib.closing(sqlite3.connect(":memory:")) as index:
+        async with writing(Packs(repository, index)) as writer:
+            ids = await add_archive(writer, path)
+    await repository.commit(Manifest(created_us, 0, ids, [], [], []))

@@ -33,7 +33,7 @@ COMMANDS = {
     "doctor": (".cloud.doctor", "Check this machine and the running cloud."),
     "health": (".cloud.health", "Exit with status 0 if this node serves its clients."),
     "metrics": (".cloud.metrics", "Show metrics, and configure Prometheus to scrape them."),
-    "backup": (".cluster.backup", "Back up and restore the database and the keys."),
+    "backup": (".cluster.backup", "Back up and restore the cloud, a bucket or a volume."),
     "demo": (".demo.objects", "Upload a directory, kill a storage node, read all data back."),
     "upgrade": (".upgrade.command", "Show the progress of an upgrade, or prepare a rollback."),
     "node": (".cluster.node", "Add, list, drain, repair and remove cluster nodes."),

@@ -186,6 +186,7 @@ def test_prefix_and_volume_return_under_new_names_and_exclusions_apply(site: Sit
     openstack("role add --user admin --project demo member")
     scratch = openstack("--os-project-name demo volume create --size 1 scratch -f value -c id")
     openstack("volume create --size 1 blank")
+    cloud.command("volume", "export", "blank")
     assert "absent in backup.exclude" in cloud.command("backup", "create")
 
     restore = ("backup", "restore-bucket", "vault/b/", "vault/again/")
@@ -193,6 +194,7 @@ def test_prefix_and_volume_return_under_new_names_and_exclusions_apply(site: Sit
     assert "--skip-existing" in failure(cloud, *restore)
     assert "skipped 2 keys" in cloud.command(*restore, "--skip-existing")
     assert versions_of(s3, "vault", "again/") == versions_of(s3, "vault", "b/")
+    assert "no key in" in failure(cloud, "backup", "restore-bucket", "vault/typo", "other")
     assert "omitted" in failure(cloud, "backup", "restore-bucket", "coded", "other")
     assert "omitted" in failure(cloud, "backup", "restore-volume", "scratch", "other")
     before, disk = asyncio.run(stored_ids()), contents.disk_contents()
@@ -206,13 +208,23 @@ def test_prefix_and_volume_return_under_new_names_and_exclusions_apply(site: Sit
     s3.put_bucket_policy(Bucket="vault", Policy=json.dumps(policy))
     assert "could expose" in failure(cloud, *restore[:3], "vault/public/")
 
+    cloud.command("backup", "create", "--output", archive := str(site.root / "archive"))
     cloud.down()
     (cloud := site.machine("restored")).command(*site.restore)
     cloud.up()
     assert aws(cloud, "s3").list_objects_v2(Bucket="coded")["KeyCount"] == 0
     assert openstack(f"volume show {scratch} -f value -c status") == "error"
     openstack(f"volume delete {scratch}")
+    assert openstack("volume show blank -f value -c status") == "available"
     cloud.command("fsck")
+
+    cloud.down()
+    (cloud := site.machine("without-data")).command(*site.restore, "--archive", archive)
+    cloud.up()
+    (s3 := aws(cloud, "s3")).create_bucket(Bucket="vault")
+    s3.put_object(Bucket="vault", Key="new", Body=b"new", ServerSideEncryption="AES256")
+    assert set(openstack("volume list -f value -c Status").split()) == {"error"}
+    assert set(openstack("image list -f value -c Status").split()) == {"deactivated"}
 
 
 def test_bad_keys_disks_and_packs_give_clear_errors(site: Site) -> None:

@@ -177,7 +177,7 @@ ATTACHMENTS: Mapping[str, Rule] = {
         "volume {volume} ({volume_id}) is attached to {server_id}, which is not a known server",
         """SELECT a.id, a.volume_id, v.name AS volume, a.instance_id AS server_id
         FROM block_attachment a JOIN block_volume v ON v.id = a.volume_id
-        WHERE a.instance_id NOT IN (SELECT id FROM compute_server)""",
+        WHERE a.instance_id IS NOT NULL AND a.instance_id NOT IN (SELECT id FROM compute_server)""",
     ),
     "attachment-unknown-to-server": Rule(
         "volume {volume} ({volume_id}) is {status} for server {server} ({server_id}), but the "

@@ -61,10 +61,11 @@ def _check_repository(
         if now_us / 1e6 - path.stat().st_mtime < PROGRESS_VALID_S:
             yield Finding(name, True, f"a backup is running: {path.read_text()}")
     if (copy := repository_copy(read_status(installation), config)) is None:
-        remedy = f"set `backup.repository` (see {RUNBOOK})"
+        text = "no backup holds the objects and volumes: set `backup.repository`"
+        text += f"{'' if config.cluster_listen else ', and restart'} (see {RUNBOOK})"
         if config.backup.repository:
-            remedy = f"the first backup is not complete; run `{command('backup create')}`"
-        yield Finding(name, True, f"no backup holds the objects and volumes: {remedy}", note=True)
+            text = f"this cloud has not backed up its data yet: run `{command('backup create')}`"
+        yield Finding(name, True, text, note=True)
         return
     age_s = max(0, now_us - copy.created_us) / 1e6
     text = f"the last complete backup is {duration(age_s)} old"

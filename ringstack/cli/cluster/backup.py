@@ -34,6 +34,7 @@ from ringstack.noded.backup.retention import NAME, archive_name
 from ringstack.noded.backup.snapshot import check_integrity
 from ringstack.noded.cluster_state.checkout import has_controllers
 from ringstack.noded.database_cluster.record import is_managed
+from ringstack.settings.desired import DesiredSettings
 from store.backup.repository import BACKUP
 
 OUTPUT_FILE = click.Path(dir_okay=False, path_type=Path)
@@ -62,9 +63,7 @@ def backup() -> None:
 @backup.command()
 @data_option
 @click.option("--output", type=OUTPUT_FILE, help="Write the archive only to this new file.")
-@click.option(
-    "--new-repository", is_flag=True, hidden=True
-)  # The error that calls for it names it.
+@click.option("--new-repository", is_flag=True, help="Start again in an emptied repository.")
 def create(data: Path, output: Path | None, *, new_repository: bool) -> None:
     """Store an archive at every destination, and back up all data to the repository.
 
@@ -87,6 +86,9 @@ def create(data: Path, output: Path | None, *, new_repository: bool) -> None:
         is_complete = back_up(installation, click.echo)
         if installation.config().backup.repository:
             is_complete &= DataBackup(installation, click.echo, notice).run(is_new=new_repository)
+        elif DesiredSettings(installation).value("backup.repository"):
+            notice("No data was backed up: restart the cloud to apply backup.repository.")
+            is_complete = False
         else:
             notice(
                 "The archive holds no objects or volumes. To back them up, set backup.repository."

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, TextIO
@@ -21,7 +22,7 @@ from core.installation import Installation
 from core.real import RealEnv, make_directory
 from core.settings.backup import LOADING, UNCONFIRMED, BackupSettings
 from ringstack.apid.operate.backup_checks import coverage, recovery_advice
-from ringstack.backup.stored_backup import StoredBackup, open_backup, reading_packs
+from ringstack.backup.stored_backup import StoredBackup, import_archive, open_backup, reading_packs
 from ringstack.cli.cloud import up
 from ringstack.cli.cloud.apply_settings import new_node_config, resolve, save_file
 from ringstack.cli.cloud.shared_settings import save_and_publish
@@ -93,9 +94,8 @@ def verify_backup(installation: Installation, name: str | None, key: str, percen
             for file in sorted(packs.damaged):
                 click.echo(f"damaged or missing file: {packs.directory}{file}")
             if not (packs.damaged or backup.damage_count):
-                click.echo(
-                    f"backup {backup.name} is intact ({read:,} of {total:,} packs were read)"
-                )
+                result = "is intact" if read == total else "is complete, and the sample is intact"
+                click.echo(f"backup {backup.name} {result} ({read:,} of {total:,} packs were read)")
                 click.echo(f"It holds {coverage(backup.reader.manifest.excluded)}.")
                 return
             text = (
@@ -144,10 +144,26 @@ def _set_recovery(installation: Installation, state: str) -> None:
         save_and_publish(desired, config)
 
 
+def _open_source(desired: DesiredSettings, archive: Path | None, key: str) -> Repository:
+    settings = desired.tables()["backup"]
+    assert isinstance(settings, BackupSettings)
+    if archive is None:
+        return Repository(RealEnv(), open_target(settings), key)
+    scratch = click.get_current_context().with_resource(tempfile.TemporaryDirectory())
+    source = Repository(RealEnv(), open_target(BackupSettings(repository=scratch)), key)
+    uvloop.run(import_archive(source, archive, archive.stat().st_mtime_ns // 1000))
+    return source
+
+
 @click.command("restore-cloud")
 @data_option
 @key_file_option
 @click.option("--repository", metavar="URL|DIR", help="[default: backup.repository]")
+@click.option(
+    "--archive",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Without a repository: restore this archive, which has no data.",
+)
 @backup_option
 @click.option("--list", "only_list", is_flag=True, help="Only list the repository's backups.")
 @click.option("--no-data", is_flag=True, help="Stop before the data, so that more nodes can join.")
@@ -156,6 +172,7 @@ def restore_cloud(
     data: Path,
     key_file: TextIO | None,
     repository: str | None,
+    archive: Path | None,
     name: str | None,
     *,
     only_list: bool,
@@ -172,9 +189,7 @@ def restore_cloud(
     installation = Installation(data)
     options = {"backup.repository": repository} if repository else {}
     desired, key = resolve(installation, options), given_key(installation, key_file)
-    settings = desired.tables()["backup"]
-    assert isinstance(settings, BackupSettings)
-    source = Repository(RealEnv(), open_target(settings), key)
+    source = _open_source(desired, archive, key)
     if only_list:
         uvloop.run(source.select(name))
         click.echo("\n".join(uvloop.run(source.backups())))
@@ -188,7 +203,8 @@ def restore_cloud(
     async def run() -> StoredBackup:
         with open_packs(source, directory / repository_job.INDEX_FILE) as packs:
             async with open_backup(packs, name, key, click.echo, occasionally(notice)) as backup:
-                notice(f"restoring backup {name}: {coverage(backup.reader.manifest.excluded)}")
+                contents = f"backup {name}: {coverage(backup.reader.manifest.excluded)}"
+                notice(f"restoring {'only the database and the keys' if archive else contents}")
                 await _restore_site(desired, backup, no_data=no_data, accept_damage=accept_damage)
                 return backup
 
@@ -244,7 +260,7 @@ async def _restore_site(
 
 @click.command()
 @data_option
-@click.confirmation_option(prompt="Is the original cloud stopped for good?")
+@click.confirmation_option(prompt="Is every other copy of this cloud stopped for good?")
 def confirm(data: Path) -> None:
     """Confirm that this restored cloud replaces the original.
 
@@ -299,7 +315,7 @@ async def _new_owner(installation: Installation, options: dict[str, Any], origin
         )
     except NotFound:
         raise NotFound(
-            "NoProject", f"there is no project {project_id}: pass --to-project ID"
+            "NoProject", f"no project has the ID {project_id}: pass --to-project ID"
         ) from None
     return project_id
 
@@ -354,6 +370,8 @@ def restore_bucket(*, skip_existing: bool, all_settings: bool, **options: Any) -
     new_prefix = new_prefix if slash else prefix
     if not (bucket and new_bucket):
         raise click.UsageError("SOURCE and NEW_NAME must start with the name of a bucket")
+    if prefix.endswith("/") and new_prefix and not new_prefix.endswith("/"):
+        raise click.UsageError("the prefix of SOURCE ends with a slash, so the new one needs one")
     if all_settings and ((bucket, prefix) != (new_bucket, new_prefix) or options["to_project"]):
         raise click.UsageError("--all-settings needs the original name, to which policies refer")
 

@@ -148,6 +148,16 @@ def occasionally(show: Progress) -> Progress:
     return progress
 
 
+async def add_archive(writer: PackWriter, path: Path) -> list[bytes]:
+    """Add an archive of the database and the keys, and return the IDs of its parts."""
+    ids = []
+    with path.open("rb") as file:
+        while data := file.read(STRIPE_BYTES):
+            ids.append(content_id(data))
+            await writer.add({ids[-1]: data}, is_metadata=True)
+    return ids
+
+
 class DataBackup:
     """One backup of all data. `report` receives results, and `show` the progress."""
 
@@ -235,11 +245,7 @@ class DataBackup:
             await omitted.resolve(self._config.backup.exclude, database, self._report)
             copy = RingCopy(snapshot, packs, writer, self._progress)
             manifest = await copy.run(created_us, omitted.ranges)
-            archive = []
-            with staged.open("rb") as file:  # It comes last, because no other attempt can reuse it.
-                while data := file.read(STRIPE_BYTES):
-                    archive.append(content_id(data))
-                    await writer.add({archive[-1]: data}, is_metadata=True)
+            archive = await add_archive(writer, staged)  # Last, because a retry cannot reuse it.
         return replace(
             manifest,
             archive=archive,
