@@ -268,7 +268,7 @@ async def _confirm_empty(cluster: Cluster) -> None:
                 head = wire.encode(maintenance_wire.Relearned(status.doubt))
                 reply = await call_with_timeout(target.link, wire.RELEARNED, status.device, head)
                 if reply.status not in {wire.OK, wire.REFUSED}:  # Repair may have been faster.
-                    raise Unavailable("NotStored", f"device {status.name} cannot store its state")
+                    raise Unavailable("NotStored", f"device {status.device} cannot store its state")
 
 
 def fitted_policy(policy: Policy, device_count: int) -> Policy:

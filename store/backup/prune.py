@@ -45,11 +45,11 @@ class Retention(NamedTuple):
 
     def expired(self, backups: Sequence[str]) -> list[str]:
         """Return the backups to delete, given all names from the oldest to the newest."""
-        kept = set(backups[-self.newest :])
+        retained = set(backups[-self.newest :])
         for period, count in (("%F", self.days), ("%G-%V", self.weeks), ("%Y-%m", self.months)):
             last_backups = {f"{time_of(name):{period}}": name for name in backups}
-            kept.update(list(last_backups.values())[::-1][:count])
-        return [name for name in backups if name not in kept]
+            retained.update(list(last_backups.values())[::-1][:count])
+        return [name for name in backups if name not in retained]
 
     async def expired_in(self, repository: Repository) -> list[str]:
         """Return the backups to delete. The last one from before a loss of data is kept."""
