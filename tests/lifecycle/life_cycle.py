@@ -30,7 +30,7 @@ STAGES = (
     Scenario.lose_first_node,
     Scenario.replace_first_node,
     Scenario.restore_cluster_and_add_project,
-    Scenario.lose_site,
+    Scenario.lose_all_machines,
 )
 
 

@@ -128,7 +128,7 @@ class Scenario:
         # This release has not created most kinds of resource yet, and the sequences are restored.
         self._create_tenant("office", () if self._is_thorough else ("managed-guests", "database"))
 
-    def lose_site(self) -> None:
+    def lose_all_machines(self) -> None:
         """Back up to MinIO under load, destroy all machines, and restore on one empty machine."""
         self.check_consistency()
         shop, old = self.tenants[0], self.nodes[-1]

@@ -15,7 +15,7 @@ from tests.support.running_cloud import BIN, RunningCloud
 CUSTOMER_KEY = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": "k" * 32}
 
 
-class Site:
+class Harness:
     """An original cloud, its directory repository and its restored copies."""
 
     def __init__(self, root: Path) -> None:
@@ -49,12 +49,12 @@ class Site:
 
 
 @contextlib.contextmanager
-def running_site(root: Path) -> Iterator[Site]:
-    site = Site(root)
+def running_harness(root: Path) -> Iterator[Harness]:
+    harness = Harness(root)
     try:
-        yield site
+        yield harness
     finally:
-        for cloud in site.clouds:
+        for cloud in harness.clouds:
             cloud.command("down", check=False)
             shutil.rmtree(cloud.data / "devices", ignore_errors=True)
 

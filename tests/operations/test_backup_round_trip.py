@@ -10,7 +10,7 @@ import pytest
 from tests.old_data import contents
 from tests.old_data.checks import check_control_plane, check_objects
 from tests.old_data.make import populate
-from tests.operations.repository_clouds import fill_vault, running_site, versions_of
+from tests.operations.repository_clouds import fill_vault, running_harness, versions_of
 from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.slow
@@ -41,8 +41,8 @@ def test_data_reads_back_after_restoring_all_but_the_devices(tmp_path: Path) -> 
 
 
 def test_repository_restores_a_bucket_and_the_cloud_on_an_empty_machine(tmp_path: Path) -> None:
-    with running_site(tmp_path) as site:
-        original = site.start("--devices", "6")
+    with running_harness(tmp_path) as harness:
+        original = harness.start("--devices", "6")
         populate(original.env)
         fill_vault(s3 := contents.s3(original.env))
         expected = versions_of(s3, "vault")
@@ -51,8 +51,8 @@ def test_repository_restores_a_bucket_and_the_cloud_on_an_empty_machine(tmp_path
         assert versions_of(s3, "copy") == expected
         original.down()
 
-        restored = site.machine("restored", initial_devices=1)
-        restored.command(*site.restore)
+        restored = harness.machine("restored", initial_devices=1)
+        restored.command(*harness.restore)
         assert "backup confirm" in restored.up()
         assert restored.env["AWS_SECRET_ACCESS_KEY"] == original.env["AWS_SECRET_ACCESS_KEY"]
         assert versions_of(contents.s3(restored.env), "vault") == expected

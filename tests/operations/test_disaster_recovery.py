@@ -28,8 +28,14 @@ from ringstack.backup.adopt import open_volumes
 from ringstack.noded.backup.targets import open_target
 from tests.old_data import contents
 from tests.old_data.make import populate
-from tests.operations.repository_clouds import Site, failure, fill_vault, running_site, versions_of
-from tests.sim.backup_site import MemoryTarget
+from tests.operations.repository_clouds import (
+    Harness,
+    failure,
+    fill_vault,
+    running_harness,
+    versions_of,
+)
+from tests.sim.backup_harness import MemoryTarget
 from tests.support import tool_install
 from tests.support.running_cloud import BIN, RunningCloud
 from tests.support.small_disk import fill, small_disk
@@ -41,8 +47,8 @@ MIB = 1 << 20
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[Site]:
-    with running_site(tmp_path) as running:
+def harness(tmp_path: Path) -> Iterator[Harness]:
+    with running_harness(tmp_path) as running:
         yield running
 
 
@@ -93,15 +99,15 @@ def test_directory_target_detects_an_unmounted_file_system(tmp_path: Path) -> No
         asyncio.run(target.put("a/c", b""))
 
 
-def test_scheduled_backup_needs_no_deletion_and_keeps_its_bandwidth(site: Site) -> None:
-    (far := site.machine("far")).up()
+def test_scheduled_backup_needs_no_deletion_and_keeps_its_bandwidth(harness: Harness) -> None:
+    (far := harness.machine("far")).up()
     aws(far, "s3").create_bucket(Bucket="far", ObjectLockEnabledForBucket=True)
     (iam := aws(far, "iam")).create_user(UserName="writer")
     allow = {"Effect": "Allow", "Action": ["s3:PutObject", "s3:GetObject", "s3:ListBucket"]}
     policy = {"Version": "2012-10-17", "Statement": [allow | {"Resource": "*"}]}
     iam.put_user_policy(UserName="writer", PolicyName="append", PolicyDocument=json.dumps(policy))
     key = iam.create_access_key(UserName="writer")["AccessKey"]
-    cloud = site.start(
+    cloud = harness.start(
         repository=f"{far.env['AWS_ENDPOINT_URL']}/far",
         s3_access_key=key["AccessKeyId"],
         s3_secret_key=key["SecretAccessKey"],
@@ -122,22 +128,24 @@ def test_scheduled_backup_needs_no_deletion_and_keeps_its_bandwidth(site: Site) 
     assert "(repository) failed" in failure(cloud, "doctor")
 
 
-def test_rehearsal_on_three_nodes_has_no_outside_effect_until_it_is_confirmed(site: Site) -> None:
-    site.original.configure({"queue.delivery_allow": ["127.0.0.1/32"]})
-    original = site.start("--devices", "6", "--tls")
-    for cloud in site.clouds:  # Local clients may use plain HTTP.
+def test_rehearsal_on_three_nodes_has_no_outside_effect_until_it_is_confirmed(
+    harness: Harness,
+) -> None:
+    harness.original.configure({"queue.delivery_allow": ["127.0.0.1/32"]})
+    original = harness.start("--devices", "6", "--tls")
+    for cloud in harness.clouds:  # Local clients may use plain HTTP.
         cloud.env["AWS_ENDPOINT_URL"] = cloud.env["AWS_ENDPOINT_URL"].replace("https", "http")
     fill_vault(s3 := aws(original, "s3"))
     s3.put_object(Bucket="vault", Key="large", Body=os.urandom(9 * MIB))
     original.command("backup", "create")
-    files = set(site.repository.rglob("*"))
+    files = set(harness.repository.rglob("*"))
 
-    first = site.machine("first", initial_devices=2, cluster_listen=f"127.0.0.1:{free_ports()}")
-    first.command(*site.restore, "--no-data")
+    first = harness.machine("first", initial_devices=2, cluster_listen=f"127.0.0.1:{free_ports()}")
+    first.command(*harness.restore, "--no-data")
     assert "Only storage" in first.up()
-    site.clouds += [join(first, site.root / name, name) for name in ("second", "third")]
-    assert "storage policy" not in first.command(*site.restore)
-    for node in (nodes := site.clouds[1:]):
+    harness.clouds += [join(first, harness.root / name, name) for name in ("second", "third")]
+    assert "storage policy" not in first.command(*harness.restore)
+    for node in (nodes := harness.clouds[1:]):
         node.down()
         file = node.data / "ringstack.toml"  # Configuration management replaces the file.
         file.write_text(re.sub(r"(?m)^recovery = .*", "", file.read_text()))
@@ -155,7 +163,7 @@ def test_rehearsal_on_three_nodes_has_no_outside_effect_until_it_is_confirmed(si
         sns.subscribe(TopicArn=topic, Protocol="http", Endpoint=url)
         for command in ("create", "prune"):
             assert "backup confirm" in failure(first, "backup", command)
-        assert set(site.repository.rglob("*")) == files
+        assert set(harness.repository.rglob("*")) == files
         original.command("backup", "create")
         webhook.settimeout(0)
         with pytest.raises(BlockingIOError):
@@ -169,7 +177,7 @@ def test_rehearsal_on_three_nodes_has_no_outside_effect_until_it_is_confirmed(si
     assert "another cloud writes" in failure(original, "backup", "create")
 
 
-def test_prefix_and_volume_return_under_new_names_and_exclusions_apply(site: Site) -> None:
+def test_prefix_and_volume_return_under_new_names_and_exclusions_apply(harness: Harness) -> None:
     async def stored_ids() -> set[str]:
         async with open_volumes(Installation(cloud.data)) as volumes:
             return {volume.id for volume in await volumes.list_all()}
@@ -178,7 +186,7 @@ def test_prefix_and_volume_return_under_new_names_and_exclusions_apply(site: Sit
         async with open_volumes(Installation(cloud.data)) as volumes:
             return bytes(await (await volumes.view(volume_id)).read(0, size))
 
-    cloud = site.start("--devices", "6", exclude=["admin/coded", "demo", "absent"])
+    cloud = harness.start("--devices", "6", exclude=["admin/coded", "demo", "absent"])
     populate(cloud.env)
     fill_vault(s3 := aws(cloud, "s3"))
     openstack = lambda words: cloud.run("openstack", *words.split()).stdout.strip()  # noqa: E731
@@ -208,9 +216,9 @@ def test_prefix_and_volume_return_under_new_names_and_exclusions_apply(site: Sit
     s3.put_bucket_policy(Bucket="vault", Policy=json.dumps(policy))
     assert "could expose" in failure(cloud, *restore[:3], "vault/public/")
 
-    cloud.command("backup", "create", "--output", archive := str(site.root / "archive"))
+    cloud.command("backup", "create", "--output", archive := str(harness.root / "archive"))
     cloud.down()
-    (cloud := site.machine("restored")).command(*site.restore)
+    (cloud := harness.machine("restored")).command(*harness.restore)
     cloud.up()
     assert aws(cloud, "s3").list_objects_v2(Bucket="coded")["KeyCount"] == 0
     assert openstack(f"volume show {scratch} -f value -c status") == "error"
@@ -219,7 +227,7 @@ def test_prefix_and_volume_return_under_new_names_and_exclusions_apply(site: Sit
     cloud.command("fsck")
 
     cloud.down()
-    (cloud := site.machine("without-data")).command(*site.restore, "--archive", archive)
+    (cloud := harness.machine("without-data")).command(*harness.restore, "--archive", archive)
     cloud.up()
     (s3 := aws(cloud, "s3")).create_bucket(Bucket="vault")
     s3.put_object(Bucket="vault", Key="new", Body=b"new", ServerSideEncryption="AES256")
@@ -227,30 +235,30 @@ def test_prefix_and_volume_return_under_new_names_and_exclusions_apply(site: Sit
     assert set(openstack("image list -f value -c Status").split()) == {"deactivated"}
 
 
-def test_bad_keys_disks_and_packs_give_clear_errors(site: Site) -> None:
+def test_bad_keys_disks_and_packs_give_clear_errors(harness: Harness) -> None:
     tool_install.require_root("mount a small disk")
-    cloud, body = site.start(), os.urandom(4 * MIB)
+    cloud, body = harness.start(), os.urandom(4 * MIB)
     (s3 := aws(cloud, "s3")).create_bucket(Bucket="photos")
     for key in "ab":
         s3.put_object(Bucket="photos", Key=key, Body=body)
     cloud.command("backup", "create")
-    site.repository.rename(site.root / "unmounted")
+    harness.repository.rename(harness.root / "unmounted")
     assert "create or mount it" in failure(cloud, "backup", "create")
-    with small_disk(site.repository, 16) as disk:
+    with small_disk(harness.repository, 16) as disk:
         assert "lacks this cloud's earlier backups" in failure(cloud, "backup", "create")
         fill(disk, leave_bytes=MIB)
         assert "No space left" in failure(cloud, "backup", "create", "--new-repository")
-    (site.root / "unmounted").rename(site.repository)
+    (harness.root / "unmounted").rename(harness.repository)
 
-    (wrong := site.root / "wrong").write_text(str(pyrage.x25519.Identity.generate()))
-    restored = site.machine("restored")
-    assert "check the key" in failure(restored, *site.restore, f"--key-file={wrong}")
-    assert "already holds a cloud" in failure(cloud, *site.restore)
-    with max(site.repository.rglob("*.data"), key=os.path.getsize).open("r+b") as pack:
+    (wrong := harness.root / "wrong").write_text(str(pyrage.x25519.Identity.generate()))
+    restored = harness.machine("restored")
+    assert "check the key" in failure(restored, *harness.restore, f"--key-file={wrong}")
+    assert "already holds a cloud" in failure(cloud, *harness.restore)
+    with max(harness.repository.rglob("*.data"), key=os.path.getsize).open("r+b") as pack:
         pack.seek(2 * MIB)
         pack.write(b"damage")
-    (lost,) = re.findall("damaged: admin/photos/(.)", failure(restored, *site.restore))
-    assert "cloud is restored" in failure(restored, *site.restore, "--accept-damage")
+    (lost,) = re.findall("damaged: admin/photos/(.)", failure(restored, *harness.restore))
+    assert "cloud is restored" in failure(restored, *harness.restore, "--accept-damage")
     assert "recovery" not in (restored.data / "ringstack.toml").read_text()
     assert "backup confirm" in restored.up()
     intact = aws(restored, "s3").get_object(Bucket="photos", Key="ab".replace(lost, ""))
@@ -260,8 +268,8 @@ def test_bad_keys_disks_and_packs_give_clear_errors(site: Site) -> None:
         cloud.command("backup", command)
 
 
-def test_fifty_kills_damage_no_completed_backup(site: Site) -> None:
-    rng, cloud, kills = random.Random(1), site.start("--devices", "1"), []
+def test_fifty_kills_damage_no_completed_backup(harness: Harness) -> None:
+    rng, cloud, kills = random.Random(1), harness.start("--devices", "1"), []
     (s3 := aws(cloud, "s3")).create_bucket(Bucket="photos")
     expected: dict[str, Any] = {}
 
@@ -300,8 +308,8 @@ def test_fifty_kills_damage_no_completed_backup(site: Site) -> None:
         )
         kill_until_done(cloud, 0.1, "backup", "prune")
         cloud.command("backup", "verify", name)
-        restored = site.machine(f"restored-{len(expected)}", initial_devices=1)
-        kill_until_done(restored, 1.0, *site.restore, "--backup", kept[0])
+        restored = harness.machine(f"restored-{len(expected)}", initial_devices=1)
+        kill_until_done(restored, 1.0, *harness.restore, "--backup", kept[0])
         restored.down()
         restored.up()
         assert versions_of(aws(restored, "s3"), "photos") == expected[kept[0]]

@@ -30,7 +30,7 @@ from store.backup.prune import Retention
 from store.backup.restore import RingRestore
 from store.backup.snapshot import RingSnapshot, SnapshotLost
 from store.shards import ShardLimits
-from tests.sim.backup_site import MemoryTarget, Writer, contents, ignore, nothing, on_restored
+from tests.sim.backup_harness import MemoryTarget, Writer, contents, ignore, nothing, on_restored
 from tests.sim.split_histories import parent_of
 from tests.unit.store.cloud import A, C, Cloud, object_name, on_cloud
 from volume.keys import MemoryKeys

@@ -296,7 +296,9 @@ def test_stopped_cloud_without_archives_lists_none(cloud: StoppedCloud) -> None:
 def test_doctor_warns_until_a_recent_external_copy_has_all_keys(cloud: StoppedCloud) -> None:
     def warnings(now_us: int) -> str:
         findings = check_backups(cloud.installation, now_us, str)
-        return "\n".join(finding.text for finding in findings if finding.note)
+        notes = [finding for finding in findings if finding.note]
+        assert any("no backup holds the objects" in note.text for note in notes)
+        return "\n".join(note.text for note in notes if note.name != "data backup")
 
     assert "no copy exists outside the cloud" in warnings(0)
     cloud.back_up()
