@@ -48,6 +48,12 @@ UPDATES = {
     "compute_disk": """
         connection = json_set(connection, '$.at', json_extract(connection, '$.at') || :suffix)
         WHERE json_extract(connection, '$.at') != ''""",
+    "compute_nic": """
+        requested = json_set(requested, '$.bound', json_extract(requested, '$.bound') || :suffix)
+        WHERE json_extract(requested, '$.bound') != ''""",
+    "network_port": """
+        former_hosts = '', device_id = CASE WHEN device_owner = 'network:dhcp' AND host != ''
+        THEN 'dhcp-' || host || '-' || network_id ELSE device_id END""",
     "compute_job": "deadline_us = created_us WHERE kind != 'server.delete'",
     "block_attachment": "connection = NULL",
     "block_volume": f"status = 'error' WHERE {_EXCLUDED}",

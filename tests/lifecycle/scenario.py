@@ -177,6 +177,8 @@ class Scenario:
         until(are_placed, "the placement of the restored servers", TIMEOUT_S)
         for server in servers():
             admin.call("POST", f"{SERVERS}/{server['id']}/action", {"os-start": None})
+        for server in servers():
+            admin.wait_for(f"{SERVERS}/{server['id']}", "ACTIVE")
 
     def _restore_one_server(self, node: Node) -> None:
         shop, web = self.tenants[0], self.tenants[0].state_of("compute-api")
