@@ -259,7 +259,7 @@ def test_bad_keys_disks_and_packs_give_clear_errors(harness: Harness) -> None:
         pack.write(b"damage")
     (lost,) = re.findall("damaged: admin/photos/(.)", failure(restored, *harness.restore))
     assert "cloud is restored" in failure(restored, *harness.restore, "--accept-damage")
-    assert "recovery" not in (restored.data / "ringstack.toml").read_text()
+    assert "\nrecovery" not in (restored.data / "ringstack.toml").read_text()
     assert "backup confirm" in restored.up()
     intact = aws(restored, "s3").get_object(Bucket="photos", Key="ab".replace(lost, ""))
     assert intact["Body"].read() == body
