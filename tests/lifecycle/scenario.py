@@ -143,16 +143,9 @@ class Scenario:
             node = self.lab.add_machine()
             node.install(self._current)
             # The new node takes the name of a lost one, as a rebuilt machine would.
-            node.ringstack(
-                "config",
-                "set",
-                "listen",
-                node.address,
-                "node",
-                old.name,
-                *NODE_SETTINGS,
-                *repository,
-            )
+            node.name = old.name
+            identity = ("listen", node.address, "node", node.name)
+            node.ringstack("config", "set", *identity, *NODE_SETTINGS, *repository)
             node.ringstack("backup", "restore-cloud", "--key-file", node.write_file(KEY_FILE, key))
             node.start()
             shop.connect(self._endpoints())
