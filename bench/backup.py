@@ -19,6 +19,7 @@ from pathlib import Path
 
 import uvloop
 
+from core.errors import Unavailable
 from core.installation import Installation
 from core.limits import KIB, MIB
 from core.real import RealEnv
@@ -30,6 +31,7 @@ from store.record import Draft, ObjectName
 from store.shards import ShardLimits
 
 SMALL_BYTES, LARGE_COUNT = 4 * KIB, 100
+ATTEMPTS = 5
 
 
 async def write(root: Path, sizes: Mapping[str, int]) -> None:
@@ -46,7 +48,14 @@ async def write(root: Path, sizes: Mapping[str, int]) -> None:
             path.write_bytes(data := os.urandom(sizes[name]))
             yield data
 
-        await store.put_object(ObjectName(account, "data", name), body(), lambda _: Draft("", {}))
+        where = ObjectName(account, "data", name)
+        for retries_left in reversed(range(ATTEMPTS)):  # An S3 client retries a 503 too.
+            try:
+                await store.put_object(where, body(), lambda _: Draft("", {}))
+                return
+            except Unavailable:
+                if not retries_left:
+                    raise
 
     async def jobs(*, is_large: bool) -> AsyncIterator[Job]:
         for name in (name for name in sizes if (sizes[name] > SMALL_BYTES) == is_large):
