@@ -12,6 +12,7 @@ import ctypes
 import gc
 import resource
 
+M_ARENA_MAX = -8  # See mallopt(3).
 POLL_PERIOD_S = 10.0
 QUIET_CPU_S = 0.2  # A process that uses less CPU time than this per POLL_PERIOD_S is idle.
 
@@ -33,6 +34,14 @@ def cpu_s() -> float:
     """Return the CPU time used by this process, in seconds."""
     used = resource.getrusage(resource.RUSAGE_SELF)
     return used.ru_utime + used.ru_stime
+
+
+def tune_for_bulk_copy() -> None:
+    """Tune a command that copies much data. Call this before it starts a thread.
+
+    With an arena for each thread, the freed buffers of one thread could not serve another.
+    """
+    ctypes.CDLL(None).mallopt(M_ARENA_MAX, 1)
 
 
 def trim_heap() -> None:

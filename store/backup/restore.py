@@ -79,7 +79,7 @@ class RingRestore:
 
     async def load(self) -> None:
         """Write all blobs, and then all records. Call `plan` first, which has the same errors."""
-        await run_concurrently(self._pack_jobs(), 3)
+        await run_concurrently(self._pack_jobs(), 2)
         await run_concurrently(self._record_jobs(), 4)
 
     def _bytes_by_device(self) -> dict[int, float]:

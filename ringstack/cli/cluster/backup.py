@@ -17,6 +17,7 @@ from core.backup_status import REPOSITORY, STORE, configured_kinds
 from core.errors import Conflict, NotFound, RingstackError, describe
 from core.installation import Installation
 from core.outside_effects import OutsideEffects
+from core.runtime.malloc_tuning import tune_for_bulk_copy
 from ringstack.cli.cloud.up import command_line_for
 from ringstack.cli.cluster import backup_repository
 from ringstack.cli.cluster.backup_options import given_key, key_file_option, notice
@@ -58,6 +59,7 @@ def backup() -> None:
     An archive holds the database, the keys and the settings: see docs/operations/backup.md. A
     backup in the repository also holds all data: see docs/operations/disaster-recovery.md.
     """
+    tune_for_bulk_copy()
 
 
 @backup.command()

@@ -42,6 +42,7 @@ from core.installation import Installation, local_url, object_url
 from core.limits import STRIPE_BYTES
 from core.outside_effects import OutsideEffects
 from core.real import RealEnv, make_directory
+from core.runtime.malloc_tuning import tune_for_bulk_copy
 from ringstack.noded.backup import job
 from ringstack.noded.backup.contents import keys_digest
 from ringstack.noded.backup.create import staged_archive
@@ -301,4 +302,5 @@ def run_scheduled(installation: Installation, report: Report) -> bool:
 
 
 if __name__ == "__main__":
+    tune_for_bulk_copy()
     job.main(run_scheduled)
