@@ -60,7 +60,7 @@ def sweep(data: Path, *, only_tombstones: bool, as_json: bool) -> None:
 async def _sweep(
     installation: Installation, *, only_tombstones: bool
 ) -> tuple[ReclaimResult, SweepResult | None]:
-    if installation.config().backup.recovery == LOADING:
+    if installation.exists and installation.config().backup.recovery == LOADING:
         raise Unavailable("Restoring", "a restore is loading the data: let it finish first")
     cluster = connect(installation, RealEnv(), background=True)
     try:

@@ -112,7 +112,12 @@ def test_health_and_node_listing(tmp_path: Path) -> None:
         body = await harness.get("/v1/health")
         good_by_name = {finding["name"]: finding["good"] for finding in body["health"]["findings"]}
         # This harness has no Networking service, which counts as disabled.
-        assert good_by_name == {"device d0": True, "backup": True, "recovery key": True}
+        assert good_by_name == {
+            "device d0": True,
+            "backup": True,
+            "data backup": True,
+            "recovery key": True,
+        }
         assert body["ring"]["space"]["full_in_s"] is None
         nodes = await harness.get("/v1/nodes")
         assert [(node["name"], node["devices"]) for node in nodes["nodes"]] == [("n0", 1)]
