@@ -508,7 +508,7 @@ class Device(IndexedLog):
                 body_prefix = body if scanned.header.kind == records.REGISTER else b""
                 done(self._apply_written(scanned._replace(position=result), body_prefix))
 
-        self.log.append(raw, (), appended)
+        self.log.append(raw, (), appended, cached=scanned.header.kind == records.REGISTER)
 
     def write_register(
         self,
@@ -517,7 +517,7 @@ class Device(IndexedLog):
         done: Callable[[OSError | None], None],
         durable: Callable[[], None] | None = None,
     ) -> None:
-        """Write an accepted register record durably."""
+        """Write an accepted register record durably, and keep it in the page cache for reads."""
         head = records.encode_head(
             RegisterHead(
                 call.ballot,
@@ -530,7 +530,7 @@ class Device(IndexedLog):
             )
         )
         key, alone = call.range_id + call.name, call.alone
-        self.write(records.REGISTER, key, head, (body,), done, durable, alone=alone)
+        self.write(records.REGISTER, key, head, (body,), done, durable, alone=alone, cached=True)
 
     def write_blob(
         self,

@@ -70,6 +70,7 @@ COUNTERS = 60
 # PUT_BLOB for the replica that is read first. The body of an OK reply is empty or a BlobLocation
 # without `sums`.
 PUT_CACHED_BLOB = 61
+READ_BATCH = 62
 
 # Reply statuses.
 OK = 0

@@ -9,6 +9,7 @@ authorization go to S3. Of the rest, Swift paths go to Swift, and all others to 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from functools import partial
 from typing import Protocol
@@ -16,6 +17,7 @@ from urllib.parse import urlsplit
 
 from core.aws.audit import OPERATION
 from core.env import Env
+from core.http.listener import LateResponse, QuickResponse
 from core.http.request_recorder import RequestRecorder
 from core.http.server import Request, Response
 from core.observability.audit import AUDIT, Operation
@@ -62,7 +64,7 @@ class Router:
         public_url: str = "",
         relay: ApiHandler | None = None,
         queues: QueueClient | None = None,
-        short_path: Callable[[Request, int], Response | None] | None = None,
+        short_path: Callable[[Request, int], QuickResponse] | None = None,
     ) -> None:
         public = urlsplit(public_url)
         self._public_host, self._public_scheme = public.netloc.encode(), public.scheme
@@ -98,17 +100,30 @@ class Router:
         self.traffic.count(request, response)
         return response
 
-    def handle_immediately(self, request: Request) -> Response | None:
-        """Return the response that `handle` would return, or None if that requires waiting.
+    def handle_immediately(self, request: Request) -> QuickResponse:
+        """Offer a request to the short path, which responds as `handle` would or declines.
 
-        The recorded duration is 0, because the event loop's clock is too coarse to measure it.
+        Without a wait, the recorded duration is 0, because the event loop's clock is too coarse.
         """
         wall_us = self._env.wall_us()
         response = self.short_path(request, wall_us) if self.short_path else None
-        if response is not None:
-            add_request_id(response, self._assign_id(request, wall_us))
-            self._recorder.record("s3", request, response, wall_us, 0.0)
-            self.traffic.count(request, response)
+        if isinstance(response, Response):
+            return self._record(request, response, wall_us, 0.0)
+        return None if response is None else partial(self._handle_late, request, response)
+
+    async def _handle_late(self, request: Request, late: LateResponse) -> Response | None:
+        loop = asyncio.get_running_loop()
+        start_s = loop.time()
+        if (response := await late()) is None:
+            return None
+        return self._record(request, response, self._env.wall_us(), loop.time() - start_s)
+
+    def _record(
+        self, request: Request, response: Response, end_us: int, seconds: float
+    ) -> Response:
+        add_request_id(response, self._assign_id(request, end_us))
+        self._recorder.record("s3", request, response, end_us, seconds)
+        self.traffic.count(request, response)
         return response
 
     def _assign_id(self, request: Request, wall_us: int) -> str:

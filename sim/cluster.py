@@ -314,12 +314,12 @@ class SimCluster:
     def share_counters(self) -> None:
         """Let the proxies read change counters. Call this before `start`.
 
-        The first proxy shares a machine with all devices. Each other proxy may lack one process.
+        A proxy shares its machine with one objectd process, as in a cluster, or with any number.
         """
         rng = self.fork_rng()
-        for number, proxy in enumerate(self.proxies):
-            remote = rng.sample(sorted(self.processes), rng.randint(0, min(number, 1)))
-            proxy.local_processes = self.processes.keys() - remote
+        for proxy in self.proxies:
+            count = rng.choice((1, len(self.processes), rng.randrange(len(self.processes))))
+            proxy.local_processes = {proxy.name, *rng.sample(sorted(self.processes), count)}
 
     def fork_rng(self) -> random.Random:
         """Return an independent random generator for one component.

@@ -15,6 +15,7 @@ from objectd.change_counters import ChangeCounters
 from objectd.device import Device as ObjectDevice
 from objectd.index.tally_changes import TallyChanges
 from objectd.rpc import ring as ring_calls
+from objectd.rpc.registers import RegisterCalls
 from ring.device import Device
 from sim import change_mutants, split_mutants
 from sim.env import SimEnv
@@ -31,6 +32,7 @@ from store.purge import Purge
 from store.rebalance.catchup import CatchUp
 from store.record import ObjectRecord
 from store.register import record_cache, registers
+from store.register.batched_read import BatchedReads
 from store.register.propose import QuorumValue
 from store.register.record_cache import RecordCache, Sample
 from store.register.register_read import RegisterReader
@@ -147,6 +149,19 @@ def _put_with_current_counts(
     original(cache, sample._replace(counts=counts), *arguments, written=False)
 
 
+def _nearest_voter(
+    original: Original, reads: BatchedReads, replicas: object, watched: Sequence[int]
+) -> Any:
+    return [] if watched else original(reads, replicas, watched)[:1]
+
+
+def _join_running_read(original: Original, reads: BatchedReads, register: object) -> Any:
+    running = vars(reads).setdefault("running", {})
+    if register not in running or running[register].done():
+        running[register] = original(reads, register)
+    return running[register]
+
+
 def _page_as_object(original: Original, old: ObjectRecord, *arguments: Any) -> Any:
     return original(msgspec.structs.replace(old, part_of=None), *arguments)
 
@@ -173,6 +188,9 @@ PATCHES: Patches = {
     "table-outlives-process": [Patch(SimEnv, "on_exit", returning(None))],
     "minority-watched": [Patch(record_cache, "_is_quorum", lambda _, __, devices: bool(devices))],
     "sampled-after-replies": [Patch(RecordCache, "put", _put_with_current_counts)],
+    "confirmation-skipped": [Patch(BatchedReads, "_voters", _nearest_voter)],
+    "confirmation-reused": [Patch(BatchedReads, "read", _join_running_read)],
+    "confirmation-unfenced": [Patch(RegisterCalls, "_may_vote", returning(True))],
     **split_mutants.PATCHES,
     **change_mutants.PATCHES,
     "write-quorum-1": [Patch(registers, "_accept_condition", returning(_any_granted))],

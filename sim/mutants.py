@@ -70,7 +70,7 @@ SCHEDULED = {
     "listing-skips-fenced": "a listing skips an empty shard although that shard is fenced",
 }
 
-# Rules of the change counters, each with a fixed schedule in tests/sim/test_cached_reads.py.
+# Rules of local reads, each with a fixed schedule in tests/sim/test_cached_reads.py.
 COUNTER_MUTANTS = {
     "accept-not-counted": "a device stores a register without raising its counter",
     "fence-not-counted": "a device stores a fence without raising the range's counter",
@@ -80,6 +80,9 @@ COUNTER_MUTANTS = {
     "table-outlives-process": "the counter table of a killed objectd stays valid",
     "minority-watched": "a record is cached although only a minority of its holders is local",
     "sampled-after-replies": "a record is cached with the counters at the end of its round",
+    "confirmation-skipped": "a read trusts the nearest replica without asking another one",
+    "confirmation-reused": "a read shares a confirmation that was requested before it began",
+    "confirmation-unfenced": "a device confirms a record for an outdated stage or ring",
 }
 
 # Rules of the change record, each with a fixed schedule in tests/sim/test_changes.py.

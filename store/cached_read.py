@@ -1,28 +1,30 @@
-"""Reads that need no message and no disk access, so that a caller can use them without waiting."""
+"""Reads that need no disk access and no retry, for callers that also have a slower path."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from store.blob.blobs import Blobs
 from store.container.containers import Containers
 from store.record import Extent
-from store.register.record_cache import RecordCache
-from store.register.register_types import Register, StoredRecord
+from store.register.register_read import RegisterReader
 
 
 class CachedReads:
-    """Synchronous reads of a `ClusterStore`, each of which returns None if it would have to wait.
+    """Quick reads of a `ClusterStore` that has a record cache. Each gives None if it cannot serve.
 
-    `container` returns a container's cached handle, and `record` a register's current record.
+    `container` returns a container's cached handle, and `record` a register's current record,
+    without a message. `confirmed_record` takes one round trip. See also `RegisterReader.hand_over`.
     """
 
-    def __init__(self, containers: Containers, cache: RecordCache | None, blobs: Blobs) -> None:
+    def __init__(self, containers: Containers, registers: RegisterReader, blobs: Blobs) -> None:
+        assert registers.cache is not None
+        assert registers.batches is not None
         self._blobs = blobs
         self.container = containers.peek
-        self.record: Callable[[Register], StoredRecord | None] = (
-            (lambda _: None) if cache is None else cache.get
-        )
+        self.record = registers.cache.get
+        self.confirmed_record = registers.batches.read
+        self.hand_over = registers.hand_over
 
     def blob_body(self, manifest: Sequence[Extent]) -> bytes | None:
         """Return a verified body that is one local blob in the page cache."""

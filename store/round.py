@@ -219,8 +219,8 @@ class Round:
 def preferred_replicas(targets: Sequence[Target], majority: Majority, rotation: int) -> list[int]:
     """Return the positions of a majority to contact first.
 
-    Connected replicas come first, starting at `rotation` to spread load. Recently slow replicas
-    come after the others.
+    Replicas on this machine come first, and `rotation` spreads the load among equal replicas.
+    Recently slow replicas come after the others, and disconnected ones come last.
     """
     total = len(targets)
     order = [(rotation + step) % total for step in range(total)]
@@ -239,8 +239,9 @@ def preferred_replicas(targets: Sequence[Target], majority: Majority, rotation: 
 
 
 def _preference_key(target: Target, now_s: float) -> int:
-    """Return a sort key that is 0 for a connected and responsive device."""
-    return (0 if target.link.up else 2) + is_slow(target, now_s)
+    """Return a sort key that is 0 for a connected, responsive and local device."""
+    link = target.link
+    return (0 if link.up else 4) + 2 * is_slow(target, now_s) + (not link.is_local)
 
 
 def is_slow(target: Target, now_s: float) -> bool:

@@ -41,14 +41,15 @@ class ShardLimits(NamedTuple):
     Attributes:
         rows: Keys, including those under a delete marker, at which a range is split.
         record_bytes: Total size of its records at which a range is split.
-        inline_bytes: Total size of its records at which a range stops storing bodies inline.
+        inline_bytes: Total size of its records at which a range stops storing bodies inline. A
+            range reaches this size only if it cannot be split.
         lease_s: Time without progress after which a split counts as abandoned.
         settle_s: Time in which the writes from before a merge must finish.
     """
 
     rows: int = SHARD_ROWS
     record_bytes: int = 256 * MIB
-    inline_bytes: int = 128 * MIB
+    inline_bytes: int = 512 * MIB
     lease_s: float = 60.0
     settle_s: float = 0.5
 
@@ -147,8 +148,7 @@ def unused_ranges(record: ContainerRecord | None, range_ids: Sequence[bytes]) ->
 
 def may_inline(load: Load, limits: ShardLimits) -> bool:
     """Return True if a range is small enough, also for its devices, to store bodies inline."""
-    bytes_max = min(limits.inline_bytes, load.free_bytes // 8)
-    return load.rows < limits.rows and load.record_bytes < bytes_max
+    return load.record_bytes < min(limits.inline_bytes, load.free_bytes // 8)
 
 
 def child_count(load: Load, limits: ShardLimits) -> int:

@@ -55,6 +55,9 @@ _HALF_CLOSED, _CANCEL_AT_HALF_CLOSE = "half_closed", "cancel_at_half_close"
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
 Handler = Callable[[Request], Awaitable[Response]]
+# A response, None to decline the request, or a function that waits for one of those.
+LateResponse = Callable[[], Awaitable[Response | None]]
+QuickResponse = Response | LateResponse | None
 
 
 def cancel_on_hang_up(request: Request) -> None:
@@ -263,7 +266,7 @@ class Listener(ABC):
         *,
         tls: ssl.SSLContext | None = None,
         proxies: TrustedProxies | None = None,
-        immediate: Callable[[Request], Response | None] | None = None,
+        immediate: Callable[[Request], QuickResponse] | None = None,
     ) -> None:
         self.handler = handler
         self.immediate = immediate  # See `core.http.server.HttpServer`.

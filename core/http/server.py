@@ -35,7 +35,9 @@ from core.http.listener import (
     REASONS,
     Connection,
     Handler,
+    LateResponse,
     Listener,
+    QuickResponse,
     ascii_request_line,
     close_body,
     framing_error,
@@ -341,17 +343,17 @@ class HttpConnection(Connection):
     def _serve_immediately(self, request: Request) -> None:
         """Respond through `HttpServer.immediate`, or start the normal handler."""
         try:
-            keep = self._respond_immediately(request)
+            response = self._respond_immediately(request)
         except Exception as error:  # Nothing has been sent, so the normal handler can respond.
             report_failure(request, error)
-            keep = False
-        if not keep:
-            self._task = self._loop.create_task(self._serve(request))
+            response = None
+        if not isinstance(response, Response):
+            self._task = self._loop.create_task(self._serve(request, response))
             return
         self._clear_request()
         self._finish_request(keep=True)
 
-    def _respond_immediately(self, request: Request) -> bool:
+    def _respond_immediately(self, request: Request) -> QuickResponse:
         server, transport = self._server, self._transport
         assert self._immediate is not None
         if (
@@ -362,20 +364,20 @@ class HttpConnection(Connection):
             or self._parse_error is not None
             or server.draining
             or (server.tls is not None and self._handler() is not server.handler)
-            or (response := self._immediate(request)) is None
         ):
-            return False
-        body = response.body
-        assert isinstance(body, bytes)
-        size = len(body) if response.length is None else response.length
-        head = self._encode_head(request, response, size, keep=True)
-        transport.write(head if request.method == "HEAD" else head + body)
-        return True
+            return None
+        if isinstance(response := self._immediate(request), Response):
+            body = response.body
+            assert isinstance(body, bytes)
+            size = len(body) if response.length is None else response.length
+            head = self._encode_head(request, response, size, keep=True)
+            transport.write(head if request.method == "HEAD" else head + body)
+        return response
 
-    async def _serve(self, request: Request) -> None:
+    async def _serve(self, request: Request, late: LateResponse | None = None) -> None:
         keep = False
         try:
-            response = await self._handler()(request)
+            response = (await late() if late else None) or await self._handler()(request)
             keep = await self._respond(request, response)
             if keep:
                 keep = await self._drain(request)
@@ -567,8 +569,8 @@ class HttpConnection(Connection):
 class HttpServer(Listener):
     """A listener that serves `handler` with `HttpConnection`.
 
-    The optional `immediate` is offered GET and HEAD requests first, outside any task. It returns
-    the response that `handler` would return, with a body of bytes, or None to decline.
+    The optional `immediate` is offered GET and HEAD requests first, outside any task. Unless it
+    declines, it gives the response that `handler` would return, with a body of bytes.
     """
 
     def _connection(self) -> HttpConnection:

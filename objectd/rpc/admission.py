@@ -35,6 +35,7 @@ _VOTES = frozenset(
         wire.REFERENCES,
         wire.SCAN,
         wire.READ_MANY,
+        wire.READ_BATCH,
         wire.COUNTERS,
         *snapshot_wire.OPERATIONS,
     }

@@ -8,9 +8,11 @@ from core.ballot import ZERO
 from core.errors import Corrupt
 from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
-from objectd import wire
+from objectd import read_wire, wire
 from objectd.device import Device
+from objectd.index import rows
 from objectd.index.rows import RegisterRow
+from objectd.split_wire import Record
 
 
 class RangeFence(NamedTuple):
@@ -47,6 +49,62 @@ def replica_state(row: RegisterRow, fence: RangeFence) -> wire.ReplicaState:
         row.inline_bytes,
         *fence,
     )
+
+
+def vote_of(device: Device, read: wire.Read) -> read_wire.Vote | RegisterRow:
+    """Return a register's ballot or record, or its row if the body must be read from the disk.
+
+    The client verifies a record's digest. After a mismatch or a missing vote, it sends a READ call,
+    which reports any damage.
+
+    Raises:
+        Corrupt: The index is damaged.
+    """
+    value = device.index.get(rows.register_key(read.range_id, read.name))
+    if value is None:
+        return ZERO if read.want == wire.WANT_BALLOT else Record(wire.ReplicaState(), b"")
+    if rows.peek_flags(value) & rows.DAMAGED:
+        return None
+    if read.want == wire.WANT_BALLOT:
+        return rows.peek_ballot(rows.without_sum(value))
+    row = rows.unpack_register(value)
+    body, size = row.summary + row.meta, row.total_body_bytes
+    if size > read_wire.RECORD_BYTES_MAX:
+        return None
+    if len(body) < size:
+        try:
+            body = device.log.read_cached(row.position.segment, row.body_offset, size) or b""
+        except (OSError, Corrupt):
+            return None
+    return _record_of(device, row, body) if len(body) == size else row
+
+
+async def reply_loaded(
+    device: Device,
+    connection: ServerConnection,
+    call: Frame,
+    votes: list[read_wire.Vote | RegisterRow],
+) -> None:
+    """Replace each row among the votes with its record from the disk, and reply to READ_BATCH."""
+    for number, row in enumerate(votes):
+        if isinstance(row, RegisterRow):
+            try:  # The attempts in `vote_of` have made the kernel start all these reads.
+                votes[number] = _record_of(device, row, await read_body(device, row))
+            except (OSError, Corrupt):
+                votes[number] = None
+    connection.reply(call, wire.OK, b"", wire.encode(votes))
+
+
+def _record_of(device: Device, row: RegisterRow, body: bytes) -> Record:
+    return Record(replica_state(row, RangeFence(b"", device.generation.number)), body)
+
+
+async def read_body(device: Device, row: RegisterRow) -> bytes:
+    """Return the unverified body of a register, or raise OSError or Corrupt."""
+    if len(row.summary) + len(row.meta) == row.total_body_bytes:
+        return row.summary + row.meta
+    location = row.position.segment, row.body_offset, row.total_body_bytes
+    return device.log.read_cached(*location) or await device.log.read(*location)
 
 
 def _register_of(call: Frame) -> tuple[bytes, bytes]:

@@ -16,7 +16,7 @@ from core.env import Buffer
 from core.errors import Corrupt
 from core.rpc.frame import Frame
 from core.rpc.link import ReplySink, ServerConnection
-from objectd import wire
+from objectd import read_wire, wire
 from objectd.device import Device
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
@@ -28,8 +28,10 @@ from objectd.rpc.register_replies import (
     RangeFence,
     encode_replica_state,
     range_fence_of,
+    reply_loaded,
     reply_unreadable,
     reply_verified,
+    vote_of,
 )
 from objectd.rpc.retired import RetiredRanges
 from objectd.rpc.ring import RingCalls, Slot
@@ -66,6 +68,7 @@ class RegisterCalls:
             wire.ACCEPT: self._accept,
             wire.ACCEPT_ALL: self._accept_all,
             wire.READ: self._read,
+            wire.READ_BATCH: self._read_batch,
             wire.FENCE: self._fence,
         }
 
@@ -91,13 +94,16 @@ class RegisterCalls:
         self, device: Device, connection: ReplySink, call: Frame, range_id: bytes, stage: int
     ) -> bool:
         """Reply STALE and return True if the range is fenced at a stage above `stage`."""
-        pending_stage = self._pending_fences.get((device.identity.device, range_id), 0)
-        fenced_stage = max(device.stats(range_id).stage, pending_stage)
+        fenced_stage = self._fenced_stage(device, range_id)
         if stage >= fenced_stage:
             return False
         rejection = wire.Rejection(pack_ballot(fenced_stage, 0, 0))
         connection.reply(call, wire.STALE, wire.encode(rejection))
         return True
+
+    def _fenced_stage(self, device: Device, range_id: bytes) -> int:
+        pending_stage = self._pending_fences.get((device.identity.device, range_id), 0)
+        return max(device.stats(range_id).stage, pending_stage)
 
     def _prepare(self, device: Device, connection: ServerConnection, call: Frame) -> None:
         message = wire.decode_prepare(call.head)
@@ -353,6 +359,24 @@ class RegisterCalls:
         row = None if value is None else rows.unpack_register(value)
         fence = range_fence_of(device, message.range_id)
         self._reply_state(device, connection, call, row, want=message.want, fence=fence)
+
+    def _read_batch(self, device: Device, connection: ServerConnection, call: Frame) -> None:
+        """Reply to several reads in one message.
+
+        An accept that is still being written has not been acknowledged, so a vote may ignore it.
+        """
+        votes = [
+            vote_of(device, read) if self._may_vote(device, read) else None
+            for read in read_wire.decode_reads(call.head)
+        ]
+        if RegisterRow in map(type, votes):
+            self._spawn(reply_loaded(device, connection, call, votes))
+        else:
+            connection.reply(call, wire.OK, b"", wire.encode(votes))
+
+    def _may_vote(self, device: Device, read: wire.Read) -> bool:
+        is_placed = self._ring.misplaced_status(read.range_id, read.config) is None
+        return is_placed and read.stage >= self._fenced_stage(device, read.range_id)
 
     def _reply_state(
         self,

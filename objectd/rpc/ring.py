@@ -214,14 +214,19 @@ class RingCalls:
         set is also rejected until writes for the old set finish. Return True if the call was
         rejected.
         """
-        status = self.placement.rejection_status(range_id, config)
-        if status is None and wire.ANY_CONFIG > config > self._frames.epoch:
-            # Temporary rejection while writes for the old replica set finish.
-            status = wire.NEW_RING
+        status = self.misplaced_status(range_id, config)
         if status is None:
             return False
         connection.reply(call, status)
         return True
+
+    def misplaced_status(self, range_id: bytes, config: int) -> int | None:
+        """Return the status with which `reject_misplaced` would reply, or None."""
+        status = self.placement.rejection_status(range_id, config)
+        if status is None and wire.ANY_CONFIG > config > self._frames.epoch:
+            # Temporary rejection while writes for the old replica set finish.
+            return wire.NEW_RING
+        return status
 
     def _send_ring(self, connection: ServerConnection, call: Frame) -> None:
         epoch = self.placement.epoch

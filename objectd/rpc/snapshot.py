@@ -18,7 +18,8 @@ from objectd.index import rows
 from objectd.index.rows import RegisterRow
 from objectd.index.snapshot import SCAN_ROWS, Snapshot
 from objectd.rpc.blobs import Spawn
-from objectd.rpc.split import READ_BYTES, read_body
+from objectd.rpc.register_replies import read_body
+from objectd.rpc.split import READ_BYTES
 from objectd.snapshot_wire import Body, RangeState, SnapshotCall
 
 log = logging.getLogger("ringstack.objectd")

@@ -14,7 +14,7 @@ from objectd.device import FULL_RESERVE_BYTES, Device
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
 from objectd.rpc.blobs import Spawn
-from objectd.rpc.register_replies import RangeFence, range_fence_of, replica_state
+from objectd.rpc.register_replies import RangeFence, range_fence_of, read_body, replica_state
 from objectd.rpc.registers import RegisterCalls, resume_after_write
 from objectd.rpc.ring import RingCalls
 
@@ -121,14 +121,6 @@ async def _send_records(
             return
         records.append(split_wire.Record(replica_state(row, fence), body))
     connection.reply(call, wire.OK, _range_head(fence), wire.encode(records))
-
-
-async def read_body(device: Device, row: RegisterRow) -> bytes:
-    """Return the unverified body of a register, or raise OSError or Corrupt."""
-    if len(row.summary) + len(row.meta) == row.total_body_bytes:
-        return row.summary + row.meta
-    location = row.position.segment, row.body_offset, row.total_body_bytes
-    return device.log.read_cached(*location) or await device.log.read(*location)
 
 
 def _range_head(fence: RangeFence) -> bytes:

@@ -390,10 +390,14 @@ class Blobs:
         return extent.length if coded else READ_WINDOW_BYTES
 
 
-def _read_order(blob: bytes, primaries: tuple[Target, ...]) -> tuple[Target, ...]:
-    """Return a blob's primary devices in the order in which every reader tries them."""
+def _read_order(blob: bytes, primaries: tuple[Target, ...]) -> list[Target]:
+    """Return a blob's primary devices in the order in which this machine's readers try them.
+
+    Local devices come first, and the blob's ID spreads the load among equally near devices.
+    """
     rotation = blob[0] % len(primaries)
-    return primaries[rotation:] + primaries[:rotation]
+    rotated = primaries[rotation:] + primaries[:rotation]
+    return sorted(rotated, key=lambda target: not target.link.is_local)
 
 
 class _WriteExecutor:

@@ -1,9 +1,10 @@
 """Cache of confirmed records, which the change counters of local devices keep linearizable.
 
 The client samples the counters of a register's local replicas before it sends a read or an accept.
-If a majority of those replicas confirms the record, the record is cached with their counters. While
-the counters are unchanged, that majority would confirm the record again, so a read needs no
-message. docs/internals/local-reads.md has the proof and the assumptions.
+A record that a majority confirms is cached with the counters of its local holders. While those
+counters are unchanged, these holders would confirm the record again. If they are a majority, a read
+needs no message. Otherwise, `store.register.batched_read` requests the remaining confirmations.
+docs/internals/local-reads.md has the proof and the assumptions.
 """
 
 from __future__ import annotations
@@ -62,21 +63,28 @@ class Sample(NamedTuple):
     """The counters of a register's local replicas at one moment.
 
     `counts` maps a replica's position to its table, and to the sum of the range's and the
-    register's counter in that table.
+    register's counter in that table. `local_count` includes the local replicas without a table.
     """
 
     key: bytes
     stage: int
     range_word: int
     register_word: int
-    majority: Majority
+    replicas: Replicas
     counts: dict[int, tuple[CounterTable, int]]
+    local_count: int
 
 
-class _Entry(msgspec.Struct, gc=False):
-    """A record, the tables of the replicas that confirmed it, and the sum of their counters."""
+class Entry(msgspec.Struct, gc=False):
+    """A record, the tables of the local replicas that confirmed it, and the sum of their counters.
+
+    `watched` has the positions of those replicas in `replicas`.
+    """
 
     record: StoredRecord
+    replicas: Replicas
+    watched: tuple[int, ...]
+    is_quorum: bool
     stage: int
     range_word: int
     register_word: int
@@ -99,8 +107,8 @@ class RecordCache:
     ) -> None:
         self._cluster = cluster
         self._bytes_max = bytes_max
-        self._is_local = is_local
-        self._entries: OrderedDict[bytes, _Entry] = OrderedDict()  # By range ID plus name.
+        self.is_local = is_local
+        self._entries: OrderedDict[bytes, Entry] = OrderedDict()  # By range ID plus name.
         self._placement = cluster.placement
         # A device ID can be reused at another address, so the key includes the links.
         self._tables: dict[Target, CounterTable] = {}
@@ -109,7 +117,15 @@ class RecordCache:
         self.hits = 0
 
     def get(self, register: Register) -> StoredRecord | None:
-        """Return the register's current record, or None if a quorum read is required."""
+        """Return the register's current record, or None if that requires a message."""
+        entry = self.unchanged_entry(register)
+        if entry is None or not entry.is_quorum:
+            return None
+        self.hits += 1
+        return entry.record
+
+    def unchanged_entry(self, register: Register) -> Entry | None:
+        """Return the register's entry, if its watched replicas still hold the record."""
         key = register.range_id + register.name
         entry = self._entries.get(key)
         if entry is None:
@@ -118,11 +134,10 @@ class RecordCache:
             self._remove(key)
             return None
         self._entries.move_to_end(key)
-        self.hits += 1
-        return entry.record
+        return entry
 
-    def sample(self, register: Register, replicas: Replicas) -> Sample | None:
-        """Sample the counters before a round, or return None without a local majority."""
+    def sample(self, register: Register, replicas: Replicas) -> Sample:
+        """Sample the counters before a round."""
         if self._placement is not self._cluster.placement:
             self._placement = self._cluster.placement
             while self._tables:
@@ -130,16 +145,16 @@ class RecordCache:
             self._next_attach_s.clear()
         key = register.range_id + register.name
         range_word, register_word = wire.counter_of(register.range_id), wire.counter_of(key)
-        counts = {}
+        counts, unmapped = {}, 0
         for position, target in enumerate(replicas.targets):
             table = self._tables.get(target)
             if table is not None and table.words[0] == table.owner:
                 counts[position] = table, table.words[range_word] + table.words[register_word]
-            elif self._is_local(target.link):
+            elif self.is_local(target.link):
+                unmapped += 1
                 self._attach(target)
-        if not _is_quorum(replicas.majority, counts):
-            return None
-        return Sample(key, register.stage, range_word, register_word, replicas.majority, counts)
+        local_count = len(counts) + unmapped
+        return Sample(key, register.stage, range_word, register_word, replicas, counts, local_count)
 
     def put(
         self, sample: Sample, holders: Iterable[int], record: StoredRecord, *, written: bool
@@ -149,17 +164,27 @@ class RecordCache:
         With `written`, those replicas accepted the record at a ballot that was first sent after the
         sample. Each of them has then raised the register's counter once for that record.
         """
-        positions = [position for position in holders if position in sample.counts]
-        if not _is_quorum(sample.majority, positions):
-            return
         key = sample.key
-        tables, counts = zip(*[sample.counts[position] for position in positions], strict=True)
+        self._remove(key)
+        watched = tuple([position for position in holders if position in sample.counts])
+        is_quorum = _is_quorum(sample.replicas.majority, watched)
+        if not is_quorum and len(watched) < sample.local_count:
+            return  # The next read can produce an entry that needs fewer confirmations.
         size_bytes = ENTRY_OVERHEAD_BYTES + len(key)
         size_bytes += len(record.record) + len(record.inline) + len(record.summary)
-        total = sum(counts) + written * len(tables)
-        self._remove(key)
-        self._entries[key] = _Entry(
-            record, sample.stage, sample.range_word, sample.register_word, tables, total, size_bytes
+        tables = tuple([sample.counts[position][0] for position in watched])
+        total = sum([sample.counts[position][1] + written for position in watched])
+        self._entries[key] = Entry(
+            record,
+            sample.replicas,
+            watched,
+            is_quorum,
+            sample.stage,
+            sample.range_word,
+            sample.register_word,
+            tables,
+            total,
+            size_bytes,
         )
         self.size_bytes += size_bytes
         while self.size_bytes > self._bytes_max:
@@ -199,7 +224,7 @@ def _is_quorum(majority: Majority, positions: Collection[int]) -> bool:
     return majority.is_met_by(positions)
 
 
-def _is_unchanged(entry: _Entry) -> bool:
+def _is_unchanged(entry: Entry) -> bool:
     """Return True if no confirming replica has changed.
 
     Counters never decrease, so their sum is unchanged only if each counter is.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
+from contextvars import ContextVar
 
 from core import limits
 from core.ballot import ZERO
@@ -11,6 +12,7 @@ from core.errors import Moved, Stale, Unavailable
 from objectd import wire
 from store.cluster import Cluster, Replicas
 from store.register import propose
+from store.register.batched_read import BatchedReads
 from store.register.mutation_attempt import NO_MAJORITY_S, ROUND_TIMEOUT_S
 from store.register.propose import Blocked, Fenced, QuorumValue
 from store.register.record_cache import RecordCache, Sample
@@ -18,6 +20,10 @@ from store.register.register_types import Register, StoredRecord, envelope_of, s
 from store.round import HEDGE_S, Round, preferred_replicas
 
 RETRY_S = (0.002, 0.005, 0.01, 0.02, 0.04)
+# See `RegisterReader.hand_over`. The value names its task, because child tasks inherit it.
+_HANDED_OVER: ContextVar[tuple[object, Register, StoredRecord | None] | None] = ContextVar(
+    "handed_over", default=None
+)
 
 
 class RegisterReader(ABC):
@@ -26,6 +32,7 @@ class RegisterReader(ABC):
     def __init__(self, cluster: Cluster, cache: RecordCache | None) -> None:
         self._cluster = cluster
         self.cache = cache
+        self.batches = None if cache is None else BatchedReads(cluster, cache)
         self._rotation = 0
 
     @abstractmethod
@@ -41,6 +48,23 @@ class RegisterReader(ABC):
         """
         if self.cache is not None and (stored := self.cache.get(register)) is not None:
             return stored
+        earlier = _HANDED_OVER.get()
+        if earlier is not None and earlier[:2] == (asyncio.current_task(), register):
+            _HANDED_OVER.set(None)
+            stored = earlier[2]
+        else:
+            stored = await self.batches.read(register) if self.batches and inline else None
+        return stored or await self._read_fully(register, inline=inline)
+
+    @staticmethod
+    def hand_over(register: Register, result: StoredRecord | None) -> None:
+        """Let this task's next `read` of the register reuse the result of a batched read.
+
+        The task must serve one read-only request, during which the batched read began.
+        """
+        _HANDED_OVER.set((asyncio.current_task(), register, result))
+
+    async def _read_fully(self, register: Register, *, inline: bool) -> StoredRecord:
         loop = asyncio.get_running_loop()
         start = loop.time()
         tries = 0

@@ -44,9 +44,10 @@ class ShardMonitor:
 
     def may_inline(self, handle: ContainerHandle, where: ObjectName) -> bool:
         """Return True if a small body may be stored in the register of `where`."""
-        if where.space != OBJECTS:
+        if where.space != OBJECTS or not self._too_large_to_inline:
             return True
-        return not (handle.record.shards or handle.range_id(OBJECTS) in self._too_large_to_inline)
+        range_id = handle.register(where.name.encode(), OBJECTS).range_id
+        return range_id not in self._too_large_to_inline
 
     def count_write(self, where: ObjectName, range_id: bytes) -> None:
         """Count a write to an object's range, and occasionally check it in the background."""

@@ -37,6 +37,7 @@ from proxy.main import create_router
 from store import object_lock
 from store.cluster_store import ClusterStore
 from store.record import Draft, ObjectName
+from store.register import batched_read
 from store.register.record_cache import RecordCache
 from tests.support.encrypted_store import encrypted
 from tests.support.local_cluster import KEY, LocalCluster
@@ -210,20 +211,18 @@ class Front:
         self.router = create_router(
             env, store, config, authenticator, self.metrics, self.log, cached=cached
         )
-        self.server = HttpServer(self.router.handle)
-        self.server.immediate = self._immediate
-        self.was_immediate = False
+        self.server = HttpServer(self._handle, immediate=self.router.handle_immediately)
+        self.was_short = False
 
-    def _immediate(self, request):
-        response = self.router.handle_immediately(request)
-        self.was_immediate = response is not None
-        return response
+    async def _handle(self, request):
+        self.was_short = False
+        return await self.router.handle(request)
 
     async def send(self, request: RawRequest) -> tuple[bytes, bool]:
         """Return the response without its varying parts, and whether the connection closed."""
         lines = [f"{request.method} {request.target} HTTP/1.1"]
         lines += [f"{name}: {value}" for name, value in request.headers.items()]
-        self.was_immediate = False
+        self.was_short = True
         wire, connection = Wire(), HttpConnection(self.server)
         connection.connection_made(wire)
         connection.data_received("\r\n".join([*lines, "", ""]).encode() + request.body)
@@ -246,9 +245,11 @@ class Front:
 class Harness:
     """A cluster, a proxy with both fronts, and the store of a second proxy."""
 
-    def __init__(self, local: LocalCluster) -> None:
+    def __init__(self, local: LocalCluster, local_count: int) -> None:
         self.local = local
-        self.store = ClusterStore(local.cluster, cache=RecordCache(local.cluster))
+        links = {target.link for target in local.cluster.targets[:local_count]}
+        cache = RecordCache(local.cluster, is_local=links.__contains__)
+        self.store = ClusterStore(local.cluster, cache=cache)
         self.keys = Keys(local.env)
         self.short, self.normal = Front(self, short=True), Front(self, short=False)
         self._numbers = itertools.count()
@@ -279,7 +280,7 @@ class Harness:
         request = signer.sign(read.method, path, read.query, read.headers, place=read.place)
         assert await self.short.send(request) == await self.normal.send(request), read
         assert self.short.take_records() == self.normal.take_records(), read
-        return self.short.was_immediate
+        return self.short.was_short
 
     async def put(self, name: str, size: int, headers: dict[str, str]) -> None:
         is_empty = not {"x-amz-checksum-crc32", "content-md5"}.isdisjoint(headers)
@@ -311,13 +312,16 @@ class Harness:
         self.keys.change(user, kind)
 
 
-@pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[asyncio.Runner, Harness]]:
+@pytest.fixture(scope="module", params=[3, 1], ids=["one-machine", "cluster"])
+def running(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[tuple[asyncio.Runner, Harness]]:
     async def start() -> Harness:
         local = await LocalCluster(tmp_path_factory.mktemp("short"), count=3).__aenter__()
-        return Harness(local)
+        return Harness(local, request.param)
 
-    with asyncio.Runner() as runner:
+    with asyncio.Runner() as runner, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(batched_read, "HEDGE_S", 10.0)  # A busy machine must not cause a fallback.
         harness = runner.run(start())
         yield runner, harness
         runner.run(harness.local.__aexit__())

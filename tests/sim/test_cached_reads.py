@@ -19,6 +19,7 @@ from sim.mutants import COUNTER_MUTANTS
 from sim.run import run_seed
 from store.history import versions
 from store.record import OBJECTS, Draft
+from store.register import batched_read
 from store.register.register_types import Register
 from tests.sim.ring_change import ACCOUNT, LEAVING, RingChange
 from tests.support.virtual_time import World, run
@@ -130,6 +131,41 @@ async def overwrite_during_the_round(scenario: Scenario) -> bool:
     return await scenario.read() == "new"
 
 
+async def overwrite_during_a_confirmation(scenario: Scenario) -> bool:
+    """Delay the confirmation of "old" until "new" is written and a second read has begun."""
+    scenario.isolate("p0", scenario.a.name)
+    for node in (scenario.b, scenario.x):
+        scenario.cluster.net.block(node.name, "p1")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(batched_read, "HEDGE_S", 60.0)
+        first = asyncio.ensure_future(scenario.reader.registers.read(scenario.register))
+        await asyncio.sleep(0.02)
+    await scenario.put("new")
+    second = asyncio.ensure_future(scenario.reader.registers.read(scenario.register))
+    await asyncio.sleep(0.001)
+    scenario.cluster.net.heal()
+    assert (await first).inline == b"old"
+    return (await second).inline == b"new"
+
+
+async def fence_on_remote_replicas(scenario: Scenario) -> bool:
+    scenario.isolate("p0", scenario.a.name)
+    await fence(scenario)
+    return await scenario.reader.registers.batches.read(scenario.register) is None
+
+
+async def doubt_on_remote_replicas(scenario: Scenario) -> bool:
+    for node in (scenario.b, scenario.x):
+        node.device().begin_doubt()
+    return await scenario.reader.registers.batches.read(scenario.register) is None
+
+
+REMOTE_SCHEDULES = {
+    overwrite_on_remote_replicas,
+    overwrite_during_a_confirmation,
+    fence_on_remote_replicas,
+    doubt_on_remote_replicas,
+}
 Schedule = Callable[[Scenario], Awaitable[bool]]
 SCHEDULES: dict[str, Schedule] = {
     "accept-not-counted": overwrite,
@@ -140,13 +176,16 @@ SCHEDULES: dict[str, Schedule] = {
     "fence-not-counted": fence,
     "doubt-not-counted": doubt,
     "sampled-after-replies": overwrite_during_the_round,
+    "confirmation-skipped": overwrite_on_remote_replicas,
+    "confirmation-reused": overwrite_during_a_confirmation,
+    "confirmation-unfenced": fence_on_remote_replicas,
 }
 
 
 def is_correct(schedule: Schedule, broken: frozenset[str]) -> bool:
     async def work(world: World) -> bool:
         scenario = Scenario(world, broken)
-        remote = schedule is overwrite_on_remote_replicas
+        remote = schedule in REMOTE_SCHEDULES
         await scenario.begin_reader(remote=remote)
         cached = scenario.reader.registers.cache.get(scenario.register)
         assert remote or cached is not None
@@ -173,3 +212,7 @@ def test_invariants_hold_with_counters(seeds: range) -> None:
 
 def test_random_histories_expose_a_stale_cache() -> None:
     assert run_seed(2, frozenset({"accept-not-counted"}), counters=True).problem
+
+
+def test_device_in_doubt_confirms_nothing() -> None:
+    assert is_correct(doubt_on_remote_replicas, frozenset())

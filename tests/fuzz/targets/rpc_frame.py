@@ -63,6 +63,7 @@ def seeds() -> list[bytes]:
         wire.REFERENCES: (0, False, b""),
         wire.RANGE_LOAD: (RANGE,),
         wire.SCAN: (RANGE, 1, 0, b"", 9),
+        wire.READ_BATCH: [wire.Read(RANGE, b"a/b", 0, wire.WANT_ALL, 0)],
         wire.READ_MANY: (RANGE, 0, 0, 0, [b"a/b"]),
     }
     after_blob: dict[int, object] = {

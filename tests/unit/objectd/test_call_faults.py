@@ -44,6 +44,7 @@ WRITES: dict[str, Call] = {
     "accept-all": (wire.ACCEPT_ALL, wire.AcceptAll([wire.encode(ACCEPT)]), BODY),
     "retire": (wire.FENCE, wire.Fence(RANGE, wire.RETIRED_STAGE, ANY), b""),
     "scan": (wire.SCAN, (RANGE, 1, ANY, b"", 9), b""),
+    "read-batch": (wire.READ_BATCH, [(RANGE, b"name", 1, wire.WANT_ALL, ANY)], b""),
     "read-many": (wire.READ_MANY, (RANGE, 1, ANY, 0, [b"name", b"absent"]), b""),
     "pending": (wire.PENDING_CHANGES, (9, b"", RANGE, 1, ANY), b""),
     "put": (wire.PUT_CACHED_BLOB, wire.PutBlob(BLOB, 1, RANGE, 18, block_sums(DATA)), DATA),

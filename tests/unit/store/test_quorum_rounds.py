@@ -22,6 +22,7 @@ class FakeLink:
         self.delay_s = delay_s
         self.status = status
         self.up = status != LOST
+        self.is_local = False
         self.asked_at: list[float] = []
         self.open: set[int] = set()
         self.notified: list[bytes] = []

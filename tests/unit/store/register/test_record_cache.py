@@ -85,9 +85,10 @@ def test_written_record_is_read_without_messages_until_it_changes(tmp_path: Path
             registers, other = await attached(local), local.store.registers
             await registers.mutate(REGISTER, lambda _: RECORD)
             expected, before = await other.read(REGISTER), calls(local, wire.READ)
+            batches = calls(local, wire.READ_BATCH)
             assert await registers.read(REGISTER) == expected
             assert await registers.read(REGISTER._replace(stage=1)) == expected
-            assert calls(local, wire.READ) == before
+            assert (calls(local, wire.READ), calls(local, wire.READ_BATCH)) == (before, batches)
             await other.overwrite([REGISTER], NewRecord(b"\xa1n"))
             assert (await registers.read(REGISTER)).record == b"\xa1n"
 

@@ -126,7 +126,18 @@ def test_objects_and_uploads_of_a_sharded_container_expire() -> None:
     on_cloud(scenario, shard_limits=SMALL)
 
 
-def test_large_container_stops_storing_bodies_inline() -> None:
+def test_split_container_keeps_storing_bodies_inline() -> None:
+    async def scenario(cloud: Cloud) -> None:
+        for name in "abcdefghijkl":
+            assert (await cloud.put(name, name.encode() * 1000)).inline
+            await asyncio.sleep(1)
+        assert await shard_count(cloud) > 2
+        assert await cloud.get("a") == b"a" * 1000
+
+    on_cloud(scenario, shard_limits=SMALL)
+
+
+def test_oversized_range_stops_storing_bodies_inline() -> None:
     async def scenario(cloud: Cloud) -> None:
         stored = [await cloud.put(f"o{number}", bytes(1000)) for number in range(70)]
         assert (bool(stored[0].inline), bool(stored[-1].inline)) == (True, False)
@@ -158,10 +169,11 @@ def test_purge_of_a_retired_range_resumes_after_a_restart() -> None:
     ("load", "count", "is_inline"),
     [
         (Load(49_999, 20 * MIB, 100 * GIB), 1, True),
-        (Load(50_000, 20 * MIB, 100 * GIB), 2, False),
-        (Load(500_000, 200 * MIB, 100 * GIB), 20, False),
-        (Load(30, 300 * MIB, 100 * GIB), 2, False),
-        (Load(1, 300 * MIB, 100 * GIB), 1, False),
+        (Load(50_000, 20 * MIB, 100 * GIB), 2, True),
+        (Load(500_000, 200 * MIB, 100 * GIB), 20, True),
+        (Load(30, 300 * MIB, 100 * GIB), 2, True),
+        (Load(1, 300 * MIB, 100 * GIB), 1, True),
+        (Load(60_000, 512 * MIB, 100 * GIB), 4, False),
         (Load(500, 4 * MIB, 20 * MIB), 1, False),
         (Load(5000, 4 * MIB, 6 * MIB), 2, False),
     ],
