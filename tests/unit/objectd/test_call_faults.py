@@ -15,7 +15,7 @@ from core.ballot import mark_on_all_replicas
 from core.checksum import block_sums
 from core.errors import Corrupt
 from objectd import device as device_module
-from objectd import wire
+from objectd import read_wire, wire
 from objectd.index import hidden_counts, listing
 from objectd.index.interface import BAD_ROW
 from objectd.index.memory import MemoryIndex
@@ -44,7 +44,6 @@ WRITES: dict[str, Call] = {
     "accept-all": (wire.ACCEPT_ALL, wire.AcceptAll([wire.encode(ACCEPT)]), BODY),
     "retire": (wire.FENCE, wire.Fence(RANGE, wire.RETIRED_STAGE, ANY), b""),
     "scan": (wire.SCAN, (RANGE, 1, ANY, b"", 9), b""),
-    "read-batch": (wire.READ_BATCH, [(RANGE, b"name", 1, wire.WANT_ALL, ANY)], b""),
     "read-many": (wire.READ_MANY, (RANGE, 1, ANY, 0, [b"name", b"absent"]), b""),
     "pending": (wire.PENDING_CHANGES, (9, b"", RANGE, 1, ANY), b""),
     "put": (wire.PUT_CACHED_BLOB, wire.PutBlob(BLOB, 1, RANGE, 18, block_sums(DATA)), DATA),
@@ -283,6 +282,18 @@ def test_device_in_doubt_rejects_every_vote() -> None:
         node = await filled_node(world)
         node.device.begin_doubt()
         assert {await status_of(node, call) for call in VOTES} == {wire.FAILED}
+
+    run(main)
+
+
+def test_batched_read_for_an_older_ring_gets_no_vote() -> None:
+    async def main(world: World) -> None:
+        node = await filled_node(world)
+        node.saved_epoch = build(DRAFT, None).epoch  # Its ranges have config 1.
+        await node.restart()
+        reads = [wire.Read(RANGE, b"name", 0, wire.WANT_BALLOT, config) for config in (0, 1)]
+        votes = read_wire.decode_votes((await node.call(wire.READ_BATCH, reads)).body)
+        assert votes == [None, node.device.register(RANGE, b"name").ballot]
 
     run(main)
 

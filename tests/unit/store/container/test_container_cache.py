@@ -66,7 +66,7 @@ def test_record_in_constant_use_never_expires() -> None:
         await cloud.store.container_attributes(A, C)
         for _ in range(100):
             await asyncio.sleep(0.02)
-            assert cloud.store.cached.container(A, C) is not None
+            assert cloud.store._containers.peek(A, C) is not None
 
     on_cloud(scenario)
 
