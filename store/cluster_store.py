@@ -139,7 +139,7 @@ class ClusterStore:
         if shard_limits is not None:
             self.records.monitor = ShardMonitor(cluster, self.splitter, limits)
             self.records.merges = MergeMonitor(cluster, self._containers, self.splitter, limits)
-        self.cached = cache and CachedReads(self._containers, self.registers, self.blobs)
+        self.cached = CachedReads(self._containers, self.registers, self.blobs) if cache else None
         self.time = self.records.deletion_clock
         # Bound directly, so that reads pass through no extra coroutine.
         self.get_object = self.records.get_object

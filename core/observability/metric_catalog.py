@@ -109,7 +109,7 @@ REQUESTS = _requests.declare(
     ("api", "method", "status"),
 )
 RECORD_CACHE_HITS = _requests.counter(
-    "record_cache_hits_total", "Object records that a proxy found in its cache and did not query."
+    "record_cache_hits_total", "Object records that a proxy served from its cache."
 )
 RECORD_CACHE_SIZE = _requests.gauge(
     "record_cache_size_bytes", "Memory that the record cache of a proxy uses."

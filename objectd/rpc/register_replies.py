@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 from typing import NamedTuple
 
 from core.ballot import ZERO
@@ -13,6 +15,8 @@ from objectd.device import Device
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
 from objectd.split_wire import Record
+
+LOAD_TIMEOUT_S = 0.02  # A slow disk must not make the client give up the other reads of a batch.
 
 
 class RangeFence(NamedTuple):
@@ -85,14 +89,18 @@ async def reply_loaded(
     call: Frame,
     votes: list[read_wire.Vote | RegisterRow],
 ) -> None:
-    """Replace each row among the votes with its record from the disk, and reply to READ_BATCH."""
-    for number, row in enumerate(votes):
-        if isinstance(row, RegisterRow):
-            try:  # The attempts in `vote_of` have made the kernel start all these reads.
-                votes[number] = _record_of(device, row, await read_body(device, row))
-            except (OSError, Corrupt):
-                votes[number] = None
-    connection.reply(call, wire.OK, b"", wire.encode(votes))
+    """Replace each row among the votes with its record from the disk, and reply to READ_BATCH.
+
+    After an error or LOAD_TIMEOUT_S, the remaining rows get no vote.
+    """
+    with contextlib.suppress(OSError, Corrupt, TimeoutError):
+        async with asyncio.timeout(LOAD_TIMEOUT_S):
+            for number, row in enumerate(votes):
+                # The attempts in `vote_of` have made the kernel start all these reads.
+                if isinstance(row, RegisterRow):
+                    votes[number] = _record_of(device, row, await read_body(device, row))
+    cast_votes = [None if isinstance(vote, RegisterRow) else vote for vote in votes]
+    connection.reply(call, wire.OK, b"", wire.encode(cast_votes))
 
 
 def _record_of(device: Device, row: RegisterRow, body: bytes) -> Record:

@@ -13,6 +13,7 @@ import asyncio
 from collections.abc import Sequence
 
 from core.ballot import ZERO
+from core.observability.trace import TRACE
 from core.rpc.frame import Frame
 from objectd import read_wire, wire
 from objectd.split_wire import Record
@@ -104,6 +105,7 @@ class BatchedReads:
         self._unsent.setdefault(target, []).append((read, pending))
 
     def _flush(self) -> None:
+        TRACE.set(None)  # This callback has a copy of the first reader's context.
         unsent, self._unsent = self._unsent, {}
         for target, batch in unsent.items():
             for start in range(0, len(batch), read_wire.READS_MAX):

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from abc import ABC, abstractmethod
 from contextvars import ContextVar
 
 from core import limits
 from core.ballot import ZERO
 from core.errors import Moved, Stale, Unavailable
+from core.observability.trace import Span
 from objectd import wire
 from store.cluster import Cluster, Replicas
 from store.register import propose
@@ -21,8 +23,8 @@ from store.round import HEDGE_S, Round, preferred_replicas
 
 RETRY_S = (0.002, 0.005, 0.01, 0.02, 0.04)
 # See `RegisterReader.hand_over`. The value names its task, because child tasks inherit it.
-_HANDED_OVER: ContextVar[tuple[object, Register, StoredRecord | None] | None] = ContextVar(
-    "handed_over", default=None
+_HANDED_OVER: ContextVar[tuple[weakref.ref[object], Register, StoredRecord | None] | None] = (
+    ContextVar("handed_over", default=None)
 )
 
 
@@ -46,14 +48,19 @@ class RegisterReader(ABC):
             Stale: The range was fenced at a later stage.
             Unavailable: No majority responds.
         """
-        if self.cache is not None and (stored := self.cache.get(register)) is not None:
-            return stored
         earlier = _HANDED_OVER.get()
-        if earlier is not None and earlier[:2] == (asyncio.current_task(), register):
+        if (
+            earlier is not None
+            and earlier[1] == register
+            and earlier[0]() is asyncio.current_task()
+        ):
             _HANDED_OVER.set(None)
             stored = earlier[2]
         else:
-            stored = await self.batches.read(register) if self.batches and inline else None
+            stored = None if self.cache is None else self.cache.get(register)
+            if stored is None and self.batches is not None and inline:
+                async with Span("read register", "the nearest replicas"):
+                    stored = await self.batches.read(register)
         return stored or await self._read_fully(register, inline=inline)
 
     @staticmethod
@@ -62,7 +69,7 @@ class RegisterReader(ABC):
 
         The task must serve one read-only request, during which the batched read began.
         """
-        _HANDED_OVER.set((asyncio.current_task(), register, result))
+        _HANDED_OVER.set((weakref.ref(asyncio.current_task()), register, result))
 
     async def _read_fully(self, register: Register, *, inline: bool) -> StoredRecord:
         loop = asyncio.get_running_loop()

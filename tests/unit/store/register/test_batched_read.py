@@ -11,6 +11,7 @@ import pytest
 from core.rpc.link import Link
 from objectd import read_wire, wire
 from objectd.log.writer import Log
+from objectd.rpc import register_replies
 from store.cluster_store import ClusterStore
 from store.record import Draft, ObjectName
 from store.register.record_cache import RecordCache
@@ -43,6 +44,8 @@ def on_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[Scenar
             registers = await attached(local)
             await local.store.registers.mutate(REGISTER, lambda _: RECORD)
             await settle(local)
+            for target in local.cluster.targets:  # A busy machine may have delayed the write.
+                target.link.slow_until_s.clear()
             await scenario(local, registers)
 
     return lambda scenario: asyncio.run(run(scenario))
@@ -53,6 +56,7 @@ def test_record_is_fetched_locally_once_and_concurrent_reads_share_a_confirmatio
     on_node, monkeypatch: pytest.MonkeyPatch, is_on_disk: bool
 ) -> None:
     async def scenario(local: LocalCluster, registers: Registers) -> None:
+        monkeypatch.setattr(register_replies, "LOAD_TIMEOUT_S", 10.0)
         if is_on_disk:
             monkeypatch.setattr(Log, "read_cached", lambda *_: None)
         stored = await registers.read(REGISTER)
@@ -67,8 +71,10 @@ def test_record_is_fetched_locally_once_and_concurrent_reads_share_a_confirmatio
     on_node(scenario)
 
 
-@pytest.mark.parametrize("obstacle", ["corrupt", "large", "older release"])
-def test_full_round_serves_what_a_batch_cannot(on_node, obstacle: str) -> None:
+@pytest.mark.parametrize("obstacle", ["corrupt", "large", "slow disk", "older release"])
+def test_full_round_serves_what_a_batch_cannot(
+    on_node, monkeypatch: pytest.MonkeyPatch, obstacle: str
+) -> None:
     async def scenario(local: LocalCluster, registers: Registers) -> None:
         device, record = local.servers[0].devices[0], RECORD
         if obstacle == "corrupt":
@@ -79,6 +85,11 @@ def test_full_round_serves_what_a_batch_cannot(on_node, obstacle: str) -> None:
         elif obstacle == "large":
             record = RECORD._replace(inline=bytes(read_wire.RECORD_BYTES_MAX))
             await local.store.registers.mutate(REGISTER, lambda _: record)
+        elif obstacle == "slow disk":
+            monkeypatch.setattr(Log, "read_cached", lambda *_: None)
+            monkeypatch.setattr(register_replies, "read_body", lambda *_: asyncio.Future())
+            assert await registers.batches.read(REGISTER) is None
+            assert not local.cluster.placement.targets[0].link.slow_until_s
         else:
             for number in (1, 2):
                 del local.servers[number]._operations[wire.READ_BATCH]

@@ -89,6 +89,8 @@ def test_written_record_is_read_without_messages_until_it_changes(tmp_path: Path
             assert await registers.read(REGISTER) == expected
             assert await registers.read(REGISTER._replace(stage=1)) == expected
             assert (calls(local, wire.READ), calls(local, wire.READ_BATCH)) == (before, batches)
+            registers.hand_over(REGISTER, expected)  # It must not outlast the next read.
+            assert await registers.read(REGISTER) == expected
             await other.overwrite([REGISTER], NewRecord(b"\xa1n"))
             assert (await registers.read(REGISTER)).record == b"\xa1n"
 
