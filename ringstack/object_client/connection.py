@@ -11,6 +11,7 @@ be replayed. Nothing else is retried, so every failure is visible.
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import AsyncIterator, Iterable
 from typing import NamedTuple, cast
 from urllib.parse import urlsplit
@@ -22,6 +23,7 @@ Body = bytes | AsyncIterator[bytes] | Iterable[bytes]
 
 TIMEOUT_S = 120.0  # Maximum time without progress.
 BUFFER_BYTES_HIGH = 4 * 1024 * 1024
+SEGMENT_BYTES = 64 * 1024  # Linux acknowledges more than one full TCP segment without a delay.
 
 
 class Failed(RingstackError):
@@ -81,6 +83,11 @@ class Connection(asyncio.Protocol):
         except BadResponse as error:
             self._error = error
             self.close()
+        if not (parser.complete or self.closed) and len(data) < SEGMENT_BYTES and self._transport:
+            # With Nagle's algorithm, the rest of the response waits for an acknowledgement, which
+            # Linux would delay by 40 ms. The option does not persist (tcp(7)).
+            tcp_socket = self._transport.get_extra_info("socket")
+            tcp_socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
         if self._streaming:
             self._buffered_bytes += len(data)
             if self._buffered_bytes > BUFFER_BYTES_HIGH and self._reading and self._transport:

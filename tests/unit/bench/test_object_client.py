@@ -1,12 +1,24 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+from unittest.mock import Mock
 
 import pytest
 
 from ringstack.object_client.clients import Failed, S3Client, SwiftClient
-from ringstack.object_client.connection import Pool
+from ringstack.object_client.connection import Connection, Pool
 from tests.unit.bench.serving import raw_response, read_head, serving
+
+
+def test_only_a_partial_response_is_acknowledged_immediately():
+    connection, transport, response = Connection(), Mock(), raw_response(b"body")
+    connection.connection_made(transport)
+    connection.parser.start(bodyless=False)
+    for part in (response[:-4], response[-4:]):
+        connection.data_received(part)
+        set_option = transport.get_extra_info("socket").setsockopt
+        set_option.assert_called_once_with(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
 
 
 def test_connections_are_reused():
