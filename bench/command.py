@@ -7,8 +7,9 @@ import os
 import signal
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -19,18 +20,16 @@ from core.installation import Installation
 from ringstack.cli.options import data_option, json_option, optional_data_option
 
 if TYPE_CHECKING:
-    from bench.object import Announce, Plan
-    from bench.results.report import Report
+    from bench.object import Announce
+    from bench.object_run import Peer
     from bench.target import Target
-
-    Peer = Callable[[Path], AbstractContextManager[list[Target]]]
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 PEER_DIRECTORY = Path("~/.cache/ringstack/peer-swift")
 CHOICES = {
     "api": ("s3", "swift"),
-    "operations": ("put", "get", "head", "delete", "list", "stream", "first-read"),
+    "operations": ("put", "get", "head", "delete", "list", "stream", "large-bucket", "mixed"),
     "sizes": ("4k", "64k", "1m"),
 }
 PEER_NAMES = ("minio", "garage", "seaweedfs")
@@ -87,6 +86,18 @@ def subset_option(name: str) -> Callable[[F], F]:
     show_default=True,
     help="Number of rounds per case; the median is reported.",
 )
+@click.option(
+    "--nodes", type=click.Choice(["1", "3"]), default="1", help="Nodes per store; 3 requires root."
+)
+@click.option("--delay-ms", type=click.FloatRange(0), default=0, help="One-way inter-node delay.")
+@click.option(
+    "--objects",
+    type=click.IntRange(1),
+    default=100_000,
+    show_default=True,
+    help="Number of objects in the large bucket.",
+)
+@click.option("--peer-objects", type=click.IntRange(0), default=0, help="Lower count for peers.")
 @click.option("--scratch", type=DIRECTORY, help="Data directory for temporary clouds.")
 @click.option(
     "--peer",
@@ -99,6 +110,7 @@ def subset_option(name: str) -> Callable[[F], F]:
     "--html", type=OUTPUT_FILE, help=f"Write a report with charts. [with --peer: {PEER_REPORT}]"
 )
 @click.option("--svg", type=OUTPUT_FILE, help="Write the summary chart.")
+@click.option("--json-file", type=OUTPUT_FILE, help="Write all figures as JSON.")
 @click.option("--peer-swift", is_flag=True, help="Also measure OpenStack Swift.")
 @click.option(
     "--peer-python",
@@ -123,10 +135,15 @@ def object_(
     sizes: tuple[str, ...],
     seconds: float,
     rounds: int,
+    nodes: str,
+    delay_ms: float,
+    objects: int,
+    peer_objects: int,
     scratch: Path | None,
     peer_names: tuple[str, ...],
     html: Path | None,
     svg: Path | None,
+    json_file: Path | None,
     peer_swift: bool,
     peer_python: Path | None,
     peer_install: bool,
@@ -136,12 +153,17 @@ def object_(
 ) -> None:
     """Benchmark objects, listings and streaming through the S3 and Swift APIs."""
     from bench.object import Plan
-    from bench.results import html_report
-    from bench.results.report import show
+    from bench.object_run import Stores, measure, publish
 
     if data is not None and own:
         raise click.UsageError("--data and --own are mutually exclusive")
-    for path in (html, svg):
+    if nodes != "1":
+        other_store = data or peer_swift or peer_python or peer_install or peer_s3
+        if other_store or (is_set("api") and api != PEER_APIS):
+            raise click.UsageError("--nodes 3 supports only S3, a temporary cloud and --peer")
+    elif delay_ms:
+        raise click.UsageError("--delay-ms requires --nodes 3")
+    for path in (html, svg, json_file):
         if path is not None and not path.parent.is_dir():
             raise click.UsageError(f"cannot write {path}: its directory does not exist")
     if peer_names:
@@ -149,24 +171,28 @@ def object_(
         sizes = sizes if is_set("sizes") else PEER_SIZES
         seconds = seconds if is_set("seconds") else PEER_SECONDS
         html = html or PEER_REPORT
-    plan = Plan(seconds, rounds, operations, sizes, all_cases=not peer_names)
+    plan = Plan(
+        seconds,
+        rounds,
+        operations,
+        sizes,
+        not peer_names,
+        objects,
+        int(nodes),
+        delay_ms,
+        peer_objects,
+    )
     peer: Peer = no_peer
     if peer_swift or peer_python or peer_install:
         peer = swift_peer(peer_interpreter(peer_python, install=peer_install))
     elif peer_s3:
         peer = s3_peer(peer_s3, peer_pid)
-    with progress(quiet=as_json) as announce:
-        report = measure(
-            data, api, plan, announce=announce, scratch=scratch, peer=peer, peer_names=peer_names
-        )
-    if as_json:
-        click.echo(json.dumps(report.to_json(), indent=2))
-    else:
-        show(report)
-    for path, render in ((html, html_report.render), (svg, html_report.summary_chart)):
-        if path is not None:
-            path.write_text(render(report), encoding="utf-8")
-            click.echo(f"wrote {path}", err=True)
+    with ExitStack() as stack:  # Deleting the stores can take minutes, so the report comes first.
+        stack.enter_context(exit_on_termination())
+        root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=scratch, prefix="bench-")))
+        with progress(quiet=as_json, log=True) as announce:
+            report = measure(stack, root, Stores(data, api, peer_names, peer), plan, announce)
+        publish(report, as_json=as_json, html=html, svg=svg, json_file=json_file)
     sys.exit(1 if report.errors else 0)
 
 
@@ -174,51 +200,6 @@ def is_set(option_name: str) -> bool:
     """Return True if the user has set an option of the current command."""
     source = click.get_current_context().get_parameter_source(option_name)
     return source is not ParameterSource.DEFAULT
-
-
-def measure(
-    data: Path | None,
-    apis: tuple[str, ...],
-    plan: Plan,
-    *,
-    announce: Announce,
-    scratch: Path | None,
-    peer: Peer,
-    peer_names: tuple[str, ...],
-) -> Report:
-    """Start the cloud and peers as needed, run all benchmark cases and stop them."""
-    import uvloop
-
-    from bench import ceilings, target
-    from bench.object import ObjectBench
-    from bench.peers.s3 import PEERS
-    from bench.results import report
-
-    peer_types = {name: PEERS[name] for name in peer_names}
-    for peer_type in peer_types.values():
-        peer_type.locate()
-    with ExitStack() as stack:
-        stack.enter_context(exit_on_termination())
-        root = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=scratch, prefix="bench-")))
-        announce("measuring the machine's hardware limits")
-        bounds = ceilings.measure(root)
-        announce("starting a cloud")
-        installation = stack.enter_context(open_cloud(data, root))
-        targets = target.targets_of(installation, apis, disposable=data is None)
-        setups = {"Ringstack": target.TEMPORARY_CLOUD_SETUP} if data is None else {}
-        for name, peer_type in peer_types.items():
-            announce(f"starting {peer_type.name}")
-            store = stack.enter_context(peer_type(root / name))
-            targets.append(target.PeerTarget(store))
-            setups[store.name] = store.setup()
-        announce("starting the peer")
-        peer_targets = stack.enter_context(peer(root))
-        runner = ObjectBench(targets + peer_targets, plan, announce)
-        figures = uvloop.run(runner.run())
-        file_system = ceilings.file_system_of(installation.data)
-        run_settings = report.run_settings(plan.seconds, plan.rounds, file_system=file_system)
-    peer_name = "".join(each.name for each in peer_targets)
-    return report.Report(figures, bounds, runner.memory_bytes, run_settings, peer_name, setups)
 
 
 @contextmanager
@@ -307,11 +288,17 @@ def peer_interpreter(python: Path | None, *, install: bool) -> Path:
 
 
 @contextmanager
-def progress(*, quiet: bool) -> Iterator[Announce]:
-    """Yield a callback that shows a transient status line on a terminal only."""
+def progress(*, quiet: bool, log: bool = False) -> Iterator[Announce]:
+    """Yield a callback that shows a transient status line on a terminal.
+
+    Without a terminal, the callback prints a line if `log` is set.
+    """
     from rich.console import Console
 
     console = Console(stderr=True)
+    if log and not quiet and not console.is_terminal:
+        yield lambda text: click.echo(f"{time.strftime('%X')} {text}", err=True)
+        return
     if quiet or not console.is_terminal:
         yield lambda _text: None
         return

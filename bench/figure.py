@@ -16,7 +16,10 @@ PUT, GET, HEAD, DELETE = "PUT", "GET", "HEAD", "DELETE"
 LIST, LIST_CHANGED = "LIST", "LIST changed"
 PUT_STREAM, GET_STREAM = "PUT stream", "GET stream"
 GET_STREAM_AGAIN = "GET stream again"
-GET_FIRST, HEAD_FIRST = "GET first read", "HEAD first read"
+GET_UNIFORM, GET_ZIPF = "GET uniform", "GET Zipf"
+HEAD_UNIFORM, HEAD_ZIPF = "HEAD uniform", "HEAD Zipf"
+MIXED = "Mixed"
+LARGE_BUCKET_OPERATIONS = (GET_UNIFORM, GET_ZIPF, HEAD_UNIFORM, HEAD_ZIPF, MIXED)
 
 RINGSTACK = "ringstack"  # The start of the names of Ringstack's targets.
 LISTED_NAMES = 10_000
@@ -72,6 +75,7 @@ class Figure(NamedTuple):
     client_cpu_seconds: float
     errors: dict[str, int]
     round_rates: tuple[float, ...] = ()
+    link_bytes: int | None = None  # The traffic between nodes, if the target is a cluster.
 
     @property
     def rates(self) -> tuple[float, ...]:
@@ -93,6 +97,13 @@ class Figure(NamedTuple):
         """The load generator's CPU milliseconds per operation."""
         return 1000 * self.client_cpu_seconds / self.operations if self.operations else 0.0
 
+    @property
+    def link_bytes_per_operation(self) -> int | None:
+        """The bytes between nodes per operation, or None if they were not measured."""
+        if self.link_bytes is None or not self.operations:
+            return None
+        return self.link_bytes // self.operations
+
     def to_json(self) -> dict[str, Any]:
         """Return the figure as plain data."""
         rate_name = "mb_per_second" if self.case.in_megabytes else "operations_per_second"
@@ -107,8 +118,31 @@ class Figure(NamedTuple):
             "p99_ms": round(self.p99_ms, 3),
             "server_cpu_ms_per_operation": round(self.cpu_ms, 4),
             "client_cpu_ms_per_operation": round(self.client_cpu_ms, 4),
+            "link_bytes_per_operation": self.link_bytes_per_operation,
             "errors": self.errors,
         }
+
+
+class Fill(NamedTuple):
+    """The filling of a bucket. `retries` counts the failed PUTs by reason.
+
+    `background_cores` is the store's CPU usage without requests, directly before the first read.
+    """
+
+    target: str
+    objects: int
+    seconds: float
+    retries: dict[str, int]
+    background_cores: float
+
+    @property
+    def text(self) -> str:
+        """The description for reports."""
+        return (
+            f"{self.target} stored {self.objects:,} objects in {self.seconds:.0f} s "
+            f"(retries: {self.retries or 'none'}), and then used {self.background_cores:.2f} "
+            "cores without requests."
+        )
 
 
 class StoreSetup(NamedTuple):

@@ -14,28 +14,32 @@ import random
 import secrets
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AsyncExitStack
-from typing import NamedTuple
+from contextlib import AsyncExitStack, ExitStack
+from typing import NamedTuple, TypeVar
 
 from bench import load
 from bench.figure import (
     DELETE,
     GET,
-    GET_FIRST,
     GET_STREAM,
     GET_STREAM_AGAIN,
+    GET_UNIFORM,
+    GET_ZIPF,
     HEAD,
-    HEAD_FIRST,
     KIB,
+    LARGE_BUCKET_OPERATIONS,
     LIST,
     LIST_CHANGED,
     LISTED_NAMES,
     MIB,
+    MIXED,
     PUT,
     PUT_STREAM,
+    RINGSTACK,
     STREAM_BYTES,
     Case,
     Figure,
+    Fill,
     size_text,
 )
 from bench.load import LoadStats
@@ -43,6 +47,8 @@ from bench.quantile import percentiles_ms
 from bench.target import Target
 from bench.workloads import (
     LISTED_BYTES,
+    FilledWorkload,
+    LargeBucketWorkload,
     ListingWorkload,
     SmallObjectWorkload,
     StreamWorkload,
@@ -53,22 +59,27 @@ from ringstack.object_client.connection import Failed, Response
 SIZES = {"4k": 4 * KIB, "64k": 64 * KIB, "1m": MIB}
 CONNECTIONS = (1, 16)
 LIST_CONNECTIONS = (1, 4)
-OPERATIONS = ("put", "get", "head", "delete", "list", "stream", "first-read")
+OPERATIONS = ("put", "get", "head", "delete", "list", "stream", "large-bucket", "mixed")
 BODY_COUNT = 16
 WARM_UP_PUTS = 16  # A new SeaweedFS delays its second PUT by more than ten seconds.
 READY_TIMEOUT_S = 30.0
 IDLE_INTERVAL_S = 0.05
 IDLE_CPU_S = 0.015  # One clock tick per interval still counts as idle.
 IDLE_TIMEOUT_S = 0.5
+FILL_BATCH = 2500
+SETTLE_INTERVAL_S, SETTLE_TIMEOUT_S, SETTLED_CORES = 2.0, 60.0, 0.15
 
 Announce = Callable[[str], None]
+W = TypeVar("W", bound=FilledWorkload)
 
 
 class Plan(NamedTuple):
     """The round length in seconds, rounds per case, and chosen operations and sizes.
 
     With `all_cases` off, sizes above 4 KiB run only PUT and GET at 16 connections, and listings
-    run only on one connection.
+    run only on one connection. In the large bucket of `objects` objects, only GET then runs on one
+    connection. `delay_ms` is the one-way delay between nodes. Unless `peer_objects` is 0, it limits
+    the size of the peers' large buckets.
     """
 
     seconds: float = 1.0
@@ -76,6 +87,15 @@ class Plan(NamedTuple):
     operations: tuple[str, ...] = OPERATIONS
     sizes: tuple[str, ...] = tuple(SIZES)
     all_cases: bool = True
+    objects: int = 100_000
+    nodes: int = 1
+    delay_ms: float = 0
+    peer_objects: int = 0
+
+    def objects_of(self, target_name: str) -> int:
+        """Return the size of a target's large bucket."""
+        is_limited = self.peer_objects and not target_name.startswith(RINGSTACK)
+        return min(self.objects, self.peer_objects) if is_limited else self.objects
 
 
 class _CaseTotals:
@@ -84,6 +104,7 @@ class _CaseTotals:
     def __init__(self) -> None:
         self.stats = LoadStats()
         self.round_rates: list[float] = []
+        self.link_bytes = 0
         self.cpu_seconds = 0.0
         self.client_cpu_seconds = 0.0
 
@@ -101,6 +122,7 @@ class _CaseTotals:
             self.client_cpu_seconds,
             dict(self.stats.errors),
             tuple(self.round_rates),
+            self.link_bytes if target.network else None,
         )
 
 
@@ -115,6 +137,7 @@ class ObjectBench:
         self._plan = plan
         self._announce = announce
         self.memory_bytes = {target.name: target.memory_bytes() for target in targets}
+        self.fills: list[Fill] = []
         prefix = f"bench-{secrets.token_hex(4)}"
         self._containers = {
             target: f"{prefix}-{number}" for number, target in enumerate(self._targets)
@@ -155,40 +178,68 @@ class ObjectBench:
             # page cache, so a later read would depend on how long the other stores took.
             cases = [Case(name, STREAM_BYTES, 1) for name in operations]
             figures += await self._run_together(cases, streams)
-        return figures + await self._run_listed_objects()
+        if "list" in self._plan.operations:
+            figures += await self._run_listings()
+        return figures + await self._run_large_bucket()
 
-    async def _run_listed_objects(self) -> list[Figure]:
-        """Run the listings and the first reads, which share one container."""
-        selected = self._plan.operations
-        listings = {
-            target: ListingWorkload(
-                target, f"{container}-list", LISTED_NAMES, rounds=self._plan.rounds
-            )
-            for target, container in self._containers.items()
-        }
-        # First reads need real objects, and a server that the benchmark may restart.
-        readers = {
-            target: workload
-            for target, workload in listings.items()
-            if "first-read" in selected and target.disposable and target.fill_listing is None
-        }
-        figures = []
-        if "list" in selected:
-            counts = LIST_CONNECTIONS if self._plan.all_cases else LIST_CONNECTIONS[:1]
-            cases = [Case(LIST, LISTED_NAMES, connections) for connections in counts]
-            figures += await self._run_cases(
-                [*cases, Case(LIST_CHANGED, LISTED_NAMES, 1)], listings
-            )
-        else:
-            await self._prepare(readers)
-        for connections in CONNECTIONS:
-            for operation in (GET_FIRST, HEAD_FIRST):
-                for workload in readers.values():
-                    await workload.reset_reads()
-                figures += await self._run_together(
-                    [Case(operation, LISTED_BYTES, connections)], readers
-                )
-        return figures
+    async def _run_listings(self) -> list[Figure]:
+        sizes = dict.fromkeys(self._targets, LISTED_NAMES)
+        listings = await self._fill(ListingWorkload, "list", sizes)
+        for workload in listings.values():
+            await workload.verify()
+        counts = LIST_CONNECTIONS if self._plan.all_cases else LIST_CONNECTIONS[:1]
+        cases = [Case(LIST, LISTED_NAMES, connections) for connections in counts]
+        return await self._run_cases([*cases, Case(LIST_CHANGED, LISTED_NAMES, 1)], listings)
+
+    async def _run_large_bucket(self) -> list[Figure]:
+        plan = self._plan
+        cases = [
+            Case(operation, LISTED_BYTES, connections)
+            for operation in LARGE_BUCKET_OPERATIONS
+            if ("mixed" if operation == MIXED else "large-bucket") in plan.operations
+            for connections in CONNECTIONS
+            if plan.all_cases or connections > 1 or operation in {GET_UNIFORM, GET_ZIPF}
+        ]
+        # Filling OpenStack Swift, or emptying the bucket of a permanent store, takes too long.
+        targets = [each for each in self._targets if each.disposable and not each.fill_listing]
+        if not cases or not targets:
+            return []
+        sizes = {target: plan.objects_of(target.name) for target in targets}
+        buckets = await self._fill(LargeBucketWorkload, "large", sizes)
+        self._announce("warming up")
+        await asyncio.gather(*(workload.warm_up() for workload in buckets.values()))
+        return await self._run_cases(cases, buckets)
+
+    async def _fill(
+        self, workload_type: type[W], suffix: str, sizes: Mapping[Target, int]
+    ) -> dict[Target, W]:
+        """Fill a new container on each target, wait for background work and return the workloads.
+
+        The targets take turns, so that their data has the same age in the page cache.
+        """
+        workloads = {}
+        with ExitStack() as stack:
+            for target, objects in sizes.items():
+                container = f"{self._containers[target]}-{suffix}"
+                (await target.client.create_container(container)).expect()
+                workloads[target] = workload_type(target, container, objects)
+                stack.enter_context(target.bulk_loading())
+            turns = -(-max(sizes.values()) // FILL_BATCH)
+            for turn in range(turns):
+                rates = []
+                for target, workload in workloads.items():
+                    stop = sizes[target] * (turn + 1) // turns
+                    await workload.fill(range(sizes[target] * turn // turns, stop))
+                    if workload.fill_seconds:
+                        rates.append(f"{target.name} {stop / workload.fill_seconds:.0f}/s")
+                self._announce(f"filled {(turn + 1) / turns:.0%}: {', '.join(rates)}")
+        self._announce("waiting for background work")
+        cores = await wait_until_settled(list(sizes))
+        self.fills += [
+            Fill(target.name, sizes[target], each.fill_seconds, dict(each.retries), cores[target])
+            for target, each in workloads.items()
+        ]
+        return workloads
 
     async def _clean_up(self) -> None:
         self._announce("cleaning up")
@@ -219,27 +270,20 @@ class ObjectBench:
             return []
         return [Case(name, size, connections) for name in (PUT, *selected)]
 
-    async def _prepare(self, workloads: Mapping[Target, Workload]) -> None:
-        for target, workload in workloads.items():
-            self._announce(f"preparing {target.name}")
-            await workload.prepare()
-
     async def _run_cases(
         self, cases: Sequence[Case], workloads: Mapping[Target, Workload]
     ) -> list[Figure]:
-        if cases:
-            await self._prepare(workloads)
         return [figure for case in cases for figure in await self._run_together([case], workloads)]
 
     async def _run_together(
         self, cases: Sequence[Case], workloads: Mapping[Target, Workload]
     ) -> list[Figure]:
         """Run the rounds. In each round, a target runs all `cases` before the next target."""
+        self._announce(f"{cases[0].title}, concurrency {cases[0].connections}")
         totals = {(case, target): _CaseTotals() for case in cases for target in workloads}
         for number in range(self._plan.rounds):
             for target in rotated(list(workloads), number):
                 for case in cases:
-                    self._announce(f"{case.title}, concurrency {case.connections}, {target.name}")
                     await self._run_round(target, workloads[target], case, totals[case, target])
         for target in workloads:
             highest = max(self.memory_bytes[target.name], target.memory_bytes())
@@ -250,6 +294,7 @@ class ObjectBench:
         self, target: Target, workload: Workload, case: Case, total: _CaseTotals
     ) -> None:
         target.client.disconnect()
+        link_bytes = target.link_bytes()
         cpu, client_cpu = target.cpu_seconds(), time.process_time()
         stats = await workload.round(case, self._plan.seconds)
         total.client_cpu_seconds += time.process_time() - client_cpu
@@ -258,6 +303,7 @@ class ObjectBench:
         if stats.latencies or stats.errors:  # A round without objects to use has no rate.
             total.round_rates.append(case.rate(len(stats.latencies), stats.seconds))
         await wait_until_idle(target)
+        total.link_bytes += target.link_bytes() - link_bytes  # Includes the slowest replica.
 
 
 def rotated(targets: list[Target], round_number: int) -> list[Target]:
@@ -275,6 +321,18 @@ async def wait_until_idle(target: Target) -> None:
         await asyncio.sleep(IDLE_INTERVAL_S)
         if target.cpu_seconds() - cpu_before_s < IDLE_CPU_S:
             return
+
+
+async def wait_until_settled(targets: Sequence[Target]) -> dict[Target, float]:
+    """Wait for background work, such as splits, and return the cores that each target uses."""
+    await asyncio.to_thread(os.sync)
+    deadline = time.monotonic() + SETTLE_TIMEOUT_S
+    while True:
+        before_s = {target: target.cpu_seconds() for target in targets}
+        await asyncio.sleep(SETTLE_INTERVAL_S)
+        cores = {t: (t.cpu_seconds() - before_s[t]) / SETTLE_INTERVAL_S for t in targets}
+        if max(cores.values()) < SETTLED_CORES or time.monotonic() > deadline:
+            return cores
 
 
 async def create_first_container(target: Target, container: str) -> None:

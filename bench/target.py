@@ -6,25 +6,28 @@ APIs of one cloud are two targets with the same processes.
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
-import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from importlib.metadata import version
+from itertools import cycle
 from pathlib import Path
+from typing import Any, Self
 
 import msgspec
 
 from bench.figure import RINGSTACK, StoreSetup
+from bench.network import Network
 from bench.peers.s3 import REGION, S3Peer
 from bench.peers.swift import SwiftPeer
 from bench.processes import cpu_seconds, memory_bytes
 from core.installation import Installation
 from core.runtime.daemon_state import DaemonState
+from ring.store import RingStore
 from ringstack.cli.cloud.env import local_variables
 from ringstack.machine.locate_data_dir import environment_for
 from ringstack.object_client.clients import Client, S3Client, SwiftClient
@@ -33,12 +36,41 @@ from ringstack.object_client.connection import Failed
 S3, SWIFT = "s3", "swift"
 PEER_SWIFT, PEER_S3 = "OpenStack Swift", "peer s3"
 
-RESTART_TIMEOUT_S = 60.0
 TEMPORARY_CLOUD_SETUP = StoreSetup(
     version("ringstack"), "Three replicas on four devices", "Data and metadata, on a majority."
 )
+CLUSTER_SETUP = TEMPORARY_CLOUD_SETUP._replace(layout="One replica per node; mutual TLS")
+OBJECT_PORT, CLUSTER_PORT = 8080, 7100
 
 FillListing = Callable[[str, int], None]
+
+
+class RoundRobin:
+    """A `Client` that sends each request to the next node, as a load balancer does."""
+
+    def __init__(self, clients: Sequence[S3Client]) -> None:
+        self.page_max = S3Client.page_max
+        self._clients = clients
+        self._rotation = cycle(clients)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        self.disconnect()
+
+    def disconnect(self) -> None:
+        for client in self._clients:
+            client.disconnect()
+
+    def __getattr__(self, method: str) -> Any:
+        return getattr(next(self._rotation), method)
+
+
+def s3_client(urls: Sequence[str], access_key: str, secret_key: str) -> Client:
+    """Return a client that spreads its requests over the endpoints."""
+    clients = [S3Client(url, access_key, secret_key, REGION) for url in urls]
+    return clients[0] if len(clients) == 1 else RoundRobin(clients)
 
 
 class Target:
@@ -63,6 +95,7 @@ class Target:
         self.name_mark = name_mark
         self.disposable = disposable  # True if the whole store is deleted afterwards.
         self.fill_listing = fill_listing
+        self.network: Network | None = None
         self._pids = pids
 
     def cpu_seconds(self) -> float:
@@ -77,8 +110,9 @@ class Target:
         """Return a context for unmeasured writes, in which the server need not sync."""
         return nullcontext()
 
-    def drop_record_cache(self) -> None:
-        """Discard the object records that the server has cached, if it has such a cache."""
+    def link_bytes(self) -> int:
+        """Return the cumulative traffic between the nodes, or 0 without a cluster."""
+        return self.network.link_bytes() if self.network else 0
 
 
 class CloudTarget(Target):
@@ -96,33 +130,15 @@ class CloudTarget(Target):
         super().__init__(
             target_name(api), client, [pid], name_mark=name_mark, disposable=disposable
         )
-        self._installation = installation
-
-    def drop_record_cache(self) -> None:
-        """Restart the cloud's proxies, or raise Failed."""
-        old_pids = {state.pid for state in self._proxies() if state.pid}
-        for pid in old_pids:
-            os.kill(pid, signal.SIGTERM)
-        deadline = time.monotonic() + RESTART_TIMEOUT_S
-        while any(state.pid in old_pids or not state.ready for state in self._proxies()):
-            if time.monotonic() > deadline:
-                raise Failed("CloudFailed", "the supervisor did not restart the proxies")
-            time.sleep(0.05)
-
-    def _proxies(self) -> list[DaemonState]:
-        states = daemon_states(self._installation)
-        proxies = [state for state in states if state.module == "proxy.main"]
-        if not proxies:
-            raise Failed("CloudFailed", "the cloud has no running proxy")
-        return proxies
 
 
 class PeerTarget(Target):
     """A temporary MinIO, Garage or SeaweedFS, whose processes may be restarted."""
 
     def __init__(self, peer: S3Peer) -> None:
-        client = S3Client(peer.url, peer.access_key, peer.secret_key, REGION)
+        client = s3_client(peer.urls, peer.access_key, peer.secret_key)
         super().__init__(peer.name, client, [], name_mark=b"<Key>", disposable=True)
+        self.network = peer.network
         self._peer = peer
 
     def cpu_seconds(self) -> float:
@@ -208,7 +224,44 @@ def temporary_cloud(directory: Path, *options: str, keep: bool = False) -> Itera
             shutil.rmtree(directory, ignore_errors=True)
 
 
-def _run_ringstack(data: Path, *arguments: str) -> None:
+@contextmanager
+def temporary_cluster(directory: Path, network: Network) -> Iterator[Target]:
+    """Run a cluster with one device and one proxy per node, and yield its S3 API.
+
+    Raises:
+        Failed: The cluster does not start, or does not store a replica on each node.
+    """
+    nodes = [Installation(directory / f"n{number}") for number in range(len(network.addresses))]
+
+    def run(number: int, *arguments: str) -> str:
+        with network.on_node(number):
+            return _run_ringstack(nodes[number].data, *arguments)
+
+    with ExitStack() as stack:
+        for number, address in enumerate(network.addresses):
+            command = ["up", "--detach", "--profile", "storage"]
+            if number:
+                token = json.loads(run(0, "node", "token", "--json"))
+                command = ["node", "join", token["address"], "--token", token["token"]]
+            command += ["--name", f"n{number}", "--zone", str(number + 1), "--without", "compute"]
+            command += ["--listen", address, "--cluster-listen", f"{address}:{CLUSTER_PORT}"]
+            command += ["--object-port", str(OBJECT_PORT), "--devices", "1", "--proxies", "1"]
+            stack.callback(run, number, "down")
+            run(number, *command)
+        run(0, "ring", "apply")
+        epoch = RingStore(nodes[0].ring).current()
+        if epoch is None or epoch.policies[0].replicas != len(nodes):
+            raise Failed("CloudFailed", "the ring does not have a replica on each node")
+        keys = nodes[0].secrets()
+        urls = [f"http://{address}:{OBJECT_PORT}" for address in network.addresses]
+        client = s3_client(urls, keys.access_key, keys.secret_key)
+        pids = [pid for node in nodes if (pid := node.supervisor_pid())]
+        target = Target(target_name(S3), client, pids, name_mark=b"<Key>", disposable=True)
+        target.network = network
+        yield target
+
+
+def _run_ringstack(data: Path, *arguments: str) -> str:
     command = [sys.executable, "-m", "ringstack.cli.main", *arguments]
     process = subprocess.run(
         command,
@@ -220,3 +273,4 @@ def _run_ringstack(data: Path, *arguments: str) -> None:
     )
     if process.returncode:
         raise Failed("CloudFailed", (process.stderr or process.stdout).strip())
+    return process.stdout

@@ -4,8 +4,7 @@ For small objects, PUT writes new names, and GET and HEAD pick random stored one
 them in write order, and a round ends early when it has removed its share.
 
 A listing is read page by page to its end. Each "changed" listing follows a PUT, so that it cannot
-be served from a cache. The first-read cases read each of the listed objects at most once. A stream
-is one object that is written or read once per round.
+be served from a cache. A stream is one object that is written or read once per round.
 
 Measured PUTs never repeat a body or a MiB of a stream, because some stores deduplicate blocks.
 Every body that is read is compared.
@@ -13,6 +12,7 @@ Every body that is read is compared.
 
 from __future__ import annotations
 
+import asyncio
 import random
 import time
 from collections import Counter
@@ -24,12 +24,15 @@ from bench import load
 from bench.figure import (
     DELETE,
     GET,
-    GET_FIRST,
+    GET_UNIFORM,
+    GET_ZIPF,
     HEAD,
-    HEAD_FIRST,
+    HEAD_UNIFORM,
+    HEAD_ZIPF,
     KIB,
     LIST_CHANGED,
     MIB,
+    MIXED,
     PUT,
     PUT_STREAM,
     STREAM_BYTES,
@@ -37,12 +40,15 @@ from bench.figure import (
 )
 from bench.load import LoadStats
 from bench.target import Target
+from bench.zipf import Zipf
 from ringstack.object_client.connection import Failed, Response
 
-FILL_CONNECTIONS = 16
+FILL_CONNECTIONS = 64
+FILL_RETRY_DELAYS_S = (0.1, 0.5, 1, 2, 4, 8, 16)
 LISTED_BYTES = 4 * KIB
 STAMP_BYTES = 32
-WARM_UP_REQUESTS = 200
+WARM_UP_REQUESTS, WARM_UP_CONNECTIONS = 5000, 16
+MIX = (GET,) * 14 + (HEAD,) * 2 + (PUT,) * 3 + (DELETE,)
 
 
 def stamp_of(label: str) -> bytes:
@@ -57,10 +63,6 @@ def stamped(template: bytes, label: str) -> bytes:
 
 class Workload(Protocol):
     """The workload for one type of case on one target."""
-
-    async def prepare(self) -> None:
-        """Create the data that the rounds need, or raise Failed."""
-        ...
 
     async def round(self, case: Case, seconds: float) -> LoadStats:
         """Run one round of a case."""
@@ -90,9 +92,6 @@ class SmallObjectWorkload:
         self._rng = random.Random(seed)
         self._new_numbers = count()
         self._stored: list[int] = []
-
-    async def prepare(self) -> None:
-        """Do nothing, because the first case writes the objects."""
 
     async def round(self, case: Case, seconds: float) -> LoadStats:
         action, check, numbers = {
@@ -157,36 +156,99 @@ class SmallObjectWorkload:
         return None if response.status == 204 else f"DELETE returned {response.status}"
 
 
-class ListingWorkload:
-    """Complete listings of a dedicated container, and first reads of its objects."""
+class FilledWorkload(SmallObjectWorkload):
+    """A dedicated container that holds `objects` objects of 4 KiB before the first round."""
 
-    def __init__(self, target: Target, container: str, size: int, *, rounds: int = 1) -> None:
+    def __init__(self, target: Target, container: str, objects: int) -> None:
+        bodies = [random.Random(seed).randbytes(LISTED_BYTES) for seed in range(16)]
+        super().__init__(target, container, bodies, prefix="key", seed=0)
         self._target = target
-        self._client = target.client
-        self._container = container
-        self._names = [f"{number:05}" for number in range(size)]
-        self._bodies = [random.Random(seed).randbytes(LISTED_BYTES) for seed in range(16)]
-        self._reads_per_round = (size - 1) // rounds
-        self._unread: Iterator[int] = iter(())
+        self._objects = objects
+        self.fill_seconds = 0.0
+        self.retries: Counter[str] = Counter()
 
-    async def prepare(self) -> None:
-        """Create and fill the container, or raise Failed."""
-        (await self._client.create_container(self._container)).expect()
-        if self._target.fill_listing is not None:
-            self._target.fill_listing(self._container, len(self._names))
-        else:
-            with self._target.bulk_loading():
-                stats = await load.run(
-                    self._put,
-                    check_stored,
-                    iter(range(len(self._names))),
-                    connections=FILL_CONNECTIONS,
-                    seconds=600,
-                )
-            if stats.errors:
-                raise Failed(
-                    "NotFilled", f"could not store the objects to list: {dict(stats.errors)}"
-                )
+    async def fill(self, numbers: range) -> None:
+        """Store the numbered objects. Retry failed PUTs, and raise Failed if they keep failing."""
+        started, missing = time.perf_counter(), set(numbers)
+        for delay_s in (0, *FILL_RETRY_DELAYS_S):
+            await asyncio.sleep(delay_s)
+            pending = iter(sorted(missing))
+            stats = await load.run(
+                self._put, check_stored, pending, connections=FILL_CONNECTIONS, seconds=600
+            )
+            self.retries.update(stats.errors)
+            missing.difference_update(stats.succeeded)
+            if not missing:
+                self.fill_seconds += time.perf_counter() - started
+                return
+        raise Failed("NotFilled", f"cannot fill {self._target.name}: {dict(self.retries)}")
+
+
+class LargeBucketWorkload(FilledWorkload):
+    """Uniform and Zipf reads of a large bucket, and a mix of Zipf reads with writes."""
+
+    def __init__(self, target: Target, container: str, objects: int) -> None:
+        super().__init__(target, container, objects)
+        self._new_numbers = count(objects)
+        self._zipf = Zipf(objects)
+        self._by_rank = self._rng.sample(range(objects), objects)  # Scatters the popular keys.
+
+    async def warm_up(self) -> None:
+        """Send a fixed sequence of Zipf reads."""
+        numbers = islice(self._zipf_numbers(), min(WARM_UP_REQUESTS, self._objects))
+        await load.run(
+            self._get, self._check_get, numbers, connections=WARM_UP_CONNECTIONS, seconds=600
+        )
+
+    async def round(self, case: Case, seconds: float) -> LoadStats:
+        uniform_numbers = map(self._rng.randrange, repeat(self._objects))
+        action, check, numbers = {
+            GET_UNIFORM: (self._get, self._check_get, uniform_numbers),
+            GET_ZIPF: (self._get, self._check_get, self._zipf_numbers()),
+            HEAD_UNIFORM: (self._head, self._check_head, uniform_numbers),
+            HEAD_ZIPF: (self._head, self._check_head, self._zipf_numbers()),
+            MIXED: (self._mixed, _already_checked, self._zipf_numbers()),
+        }[case.operation]
+        return await load.run(action, check, numbers, connections=case.connections, seconds=seconds)
+
+    def _zipf_numbers(self) -> Iterator[int]:
+        while True:
+            yield self._by_rank[self._zipf.rank(self._rng.random())]
+
+    async def _mixed(self, number: int) -> Response:
+        """Read an object, store a new object, or delete one of the new objects."""
+        operation = self._rng.choice(MIX)
+        if operation == DELETE and self._stored:
+            return (await self._delete(self._stored.pop(0))).expect(204)
+        if operation in {PUT, DELETE}:
+            number = next(self._new_numbers)
+            response = (await self._put(number)).expect()
+            self._stored.append(number)
+            return response
+        response = await (self._get if operation == GET else self._head)(number)
+        if problem := (self._check_get if operation == GET else self._check_head)(number, response):
+            raise Failed(problem)
+        return response
+
+
+class ListingWorkload(FilledWorkload):
+    """Complete listings of a dedicated container."""
+
+    def __init__(self, target: Target, container: str, objects: int) -> None:
+        super().__init__(target, container, objects)
+        self._names = [self._name(number) for number in range(objects)]
+
+    def _name(self, number: int) -> str:
+        return f"{number:05}"
+
+    async def fill(self, numbers: range) -> None:
+        if self._target.fill_listing is None:
+            await super().fill(numbers)
+        elif numbers.start == 0:
+            self._target.fill_listing(self._container, self._objects)
+
+    async def verify(self) -> None:
+        """Compare all listed names, or raise Failed."""
         listed = [entry.name for entry in await self._client.list(self._container)]
         if listed != self._names:
             raise Failed(
@@ -194,36 +256,11 @@ class ListingWorkload:
                 f"the listing of {self._target.name} ({len(listed)} names) is incorrect",
             )
 
-    async def reset_reads(self) -> None:
-        """Make all objects unread again, except the first, which warms up the server.
-
-        Raises:
-            Failed: The server does not restart, or does not return the first object.
-        """
-        self._target.drop_record_cache()
-        self._client.disconnect()
-        for action, check in ((self._get, self._check_get), (self._head, _check_listed_length)):
-            numbers = repeat(0, WARM_UP_REQUESTS)
-            stats = await load.run(action, check, numbers, connections=FILL_CONNECTIONS, seconds=60)
-            if stats.errors:
-                raise Failed("NotWarm", f"{self._target.name} failed: {dict(stats.errors)}")
-        count = len(self._names)
-        self._unread = iter(random.Random(0).sample(range(1, count), count - 1))
-
     async def round(self, case: Case, seconds: float) -> LoadStats:
-        if case.operation in {GET_FIRST, HEAD_FIRST}:
-            is_get = case.operation == GET_FIRST
-            return await load.run(
-                self._get if is_get else self._head,
-                self._check_get if is_get else _check_listed_length,
-                islice(self._unread, self._reads_per_round),
-                connections=case.connections,
-                seconds=seconds,
-            )
         if case.operation == LIST_CHANGED:
             return await self._list_after_change(seconds)
         return await load.run(
-            self._list, _check_listed, repeat(0), connections=case.connections, seconds=seconds
+            self._list, _already_checked, repeat(0), connections=case.connections, seconds=seconds
         )
 
     async def _list_after_change(self, seconds: float) -> LoadStats:
@@ -241,28 +278,13 @@ class ListingWorkload:
                 connections=1,
                 seconds=0,
             )
-            listing = await load.run(self._list, _check_listed, repeat(0), connections=1, seconds=0)
+            listing = await load.run(
+                self._list, _already_checked, repeat(0), connections=1, seconds=0
+            )
             total.errors.update(change.errors)
             total.add(listing)
             if time.perf_counter() >= deadline or change.errors or listing.errors:
                 return total
-
-    async def _put(self, number: int) -> Response:
-        return await self._client.put(self._container, self._names[number], self._body(number))
-
-    async def _get(self, number: int) -> Response:
-        return await self._client.get(self._container, self._names[number])
-
-    async def _head(self, number: int) -> Response:
-        return await self._client.head(self._container, self._names[number])
-
-    def _body(self, number: int) -> bytes:
-        return self._bodies[number % len(self._bodies)]
-
-    def _check_get(self, number: int, response: Response) -> str | None:
-        if response.status != 200:
-            return f"GET returned {response.status}"
-        return None if response.body == self._body(number) else "GET returned wrong bytes"
 
     async def _list(self, number: int) -> Response:
         del number
@@ -285,20 +307,15 @@ def _check_length(response: Response, size: int) -> str | None:
     return None if is_correct else "HEAD returned the wrong length"
 
 
-def _check_listed_length(number: int, response: Response) -> str | None:
-    del number
-    return _check_length(response, LISTED_BYTES)
-
-
 def check_stored(number: int, response: Response) -> str | None:
     """Return the reason why a PUT failed, or None if it succeeded."""
     del number
     return None if response.status in {200, 201} else f"PUT returned {response.status}"
 
 
-def _check_listed(number: int, response: Response) -> str | None:
+def _already_checked(number: int, response: Response) -> str | None:
     del number, response
-    return None  # Each page was checked on arrival.
+    return None
 
 
 class StreamWorkload:
@@ -310,9 +327,6 @@ class StreamWorkload:
         self._size = size
         self._template = random.Random(1).randbytes(MIB)
         self._finished_rounds: Counter[str] = Counter()
-
-    async def prepare(self) -> None:
-        """Do nothing, because the first case writes the objects."""
 
     async def round(self, case: Case, seconds: float) -> LoadStats:
         """Transfer the object once, ignoring the time limit."""

@@ -32,12 +32,16 @@ class Bar(NamedTuple):
 
 
 class Panel(NamedTuple):
-    """A group of bars on one scale. `remark` appears to the right of the title."""
+    """A group of bars on one scale. `remark` appears to the right of the title.
+
+    The remark is red if `is_loss` is set.
+    """
 
     title: str
     subtitle: str
     bars: list[Bar]
     remark: str = ""
+    is_loss: bool = False
 
 
 def render(title: str, panels: Sequence[Panel], notes: Sequence[str] = ()) -> str:
@@ -65,10 +69,11 @@ def render(title: str, panels: Sequence[Panel], notes: Sequence[str] = ()) -> st
 
 
 def _panel(panel: Panel) -> list[str]:
+    remark_color = ERROR_COLOR if panel.is_loss else TEXT_COLOR
     heading = 'font-size="13" font-weight="bold"'
     elements = [
         _text(0, 12, panel.title, heading),
-        _text(PANEL_WIDTH - 8, 12, panel.remark, f'{heading} text-anchor="end"'),
+        _text(PANEL_WIDTH - 8, 12, panel.remark, f'{heading} text-anchor="end"', remark_color),
         _text(0, 28, panel.subtitle, color=MUTED_COLOR),
     ]
     highest = max(bar.extent[1] if bar.extent else bar.value for bar in panel.bars)

@@ -31,6 +31,11 @@ class CaseComparison(NamedTuple):
         return self.ringstack.rate / self.best_peer.rate if self.best_peer else None
 
     @property
+    def is_loss(self) -> bool:
+        """Whether a peer has a higher median rate than Ringstack."""
+        return self.ratio is not None and self.ratio < 1
+
+    @property
     def ranges_overlap(self) -> bool:
         """Whether the ranges of Ringstack and the best peer overlap, so that noise may decide."""
         if self.best_peer is None:

@@ -12,13 +12,16 @@ from html import escape
 from bench.figure import (
     DELETE,
     GET,
-    GET_FIRST,
     GET_STREAM,
-    HEAD,
+    GET_UNIFORM,
+    GET_ZIPF,
+    HEAD_UNIFORM,
     KIB,
+    LARGE_BUCKET_OPERATIONS,
     LIST_CHANGED,
     LISTED_NAMES,
     MIB,
+    MIXED,
     PUT,
     PUT_STREAM,
     STREAM_BYTES,
@@ -28,27 +31,33 @@ from bench.figure import (
 from bench.results import chart
 from bench.results.chart import Bar, Panel
 from bench.results.comparison import CaseComparison
-from bench.results.report import MEMORY_FILE_SYSTEMS, Report, Rows, comparison_table
+from bench.results.report import (
+    MEMORY_FILE_SYSTEMS,
+    Report,
+    Rows,
+    comparison_table,
+    link_cells,
+    link_headers,
+)
 from bench.results.verdict import describe_concurrency
 
 SUMMARY_CASES = (
-    Case(GET, 4 * KIB, 1),
-    Case(GET, 4 * KIB, 16),
-    Case(GET_FIRST, 4 * KIB, 16),
-    Case(HEAD, 4 * KIB, 16),
+    Case(GET_ZIPF, 4 * KIB, 1),
+    Case(GET_ZIPF, 4 * KIB, 16),
+    Case(GET_UNIFORM, 4 * KIB, 16),
+    Case(HEAD_UNIFORM, 4 * KIB, 16),
     Case(GET, MIB, 16),
     Case(GET_STREAM, STREAM_BYTES, 1),
     Case(PUT, 4 * KIB, 16),
     Case(PUT, MIB, 16),
     Case(PUT_STREAM, STREAM_BYTES, 1),
-    Case(PUT, 4 * KIB, 1),
+    Case(MIXED, 4 * KIB, 16),
     Case(DELETE, 4 * KIB, 16),
     Case(LIST_CHANGED, LISTED_NAMES, 1),
 )
-RATE_TITLE = "Throughput (longer is better), and Ringstack's ratio to the best peer"
 RANGE_NOTE = (
     "Bars are medians, and lines span the slowest and fastest round. "
-    "A tilde marks a ratio whose two ranges overlap."
+    "A tilde marks a ratio whose two ranges overlap. Red marks a lost case."
 )
 STYLE = """
 body { font: 15px/1.5 Helvetica, Arial, sans-serif; color: #1c2430; background: #fff;
@@ -68,7 +77,9 @@ METHOD = (
     "The load generator compares every body. Rates count only correct responses.",
     "Every PUT has different content, so that deduplication saves no writes.",
     "GET and HEAD read random keys of the preceding PUT case, so that caches can serve them.",
-    "The first-read cases restart Ringstack's proxies, and then read each key once.",
+    "The uniform, Zipf and mixed cases use the large bucket, after the same warm-up of each store.",
+    "The mixed case sends 70 % GET, 10 % HEAD, 15 % PUT and 5 % DELETE requests.",
+    "In a cluster, requests rotate over the nodes. Link bytes pass between nodes, per operation.",
     "GET stream reads each object for the first time. GET stream again repeats that read.",
     "LIST repeats an unchanged listing. LIST changed stores an object before each listing.",
     "CPU time covers all processes of a store during its rounds, but no kernel threads.",
@@ -76,15 +87,16 @@ METHOD = (
 
 
 def summary_chart(report: Report) -> str:
-    """Return an SVG chart of the main cases, with notes on the data that each store syncs."""
+    """Return an SVG chart of the main cases and all lost cases, with notes on each store."""
     by_case = {comparison.case: comparison for comparison in _charted(report)}
     selected = [by_case[case] for case in SUMMARY_CASES if case in by_case]
+    selected += [each for each in by_case.values() if each.is_loss and each not in selected]
     notes = [_describe_run(report), RANGE_NOTE]
     notes += [
         f"{name} ({setup.version}). {setup.layout}. Syncs: {setup.syncs}"
         for name, setup in report.setups.items()
     ]
-    return chart.render(RATE_TITLE, [_rate_panel(comparison) for comparison in selected], notes)
+    return _rate_chart(report, selected, notes)
 
 
 def render(report: Report) -> str:
@@ -99,8 +111,9 @@ def render(report: Report) -> str:
         *_warnings(report),
         "<h2>Stores</h2>",
         _table(["Store", "Version", "Redundancy", "Synced before the response"], setups),
+        *(f"<p>{escape(fill.text)}</p>" for fill in report.fills),
         "<h2>Throughput</h2>",
-        chart.render(RATE_TITLE, [_rate_panel(each) for each in comparisons], [RANGE_NOTE]),
+        _rate_chart(report, comparisons, [RANGE_NOTE]),
         _table(*comparison_table(report), style="numbers"),
         "<h2>CPU time and memory</h2>",
         chart.render(
@@ -122,8 +135,10 @@ def _charted(report: Report) -> list[CaseComparison]:
 
 
 def _describe_run(report: Report) -> str:
+    cluster = "All nodes share one machine, with {delay_ms:g} ms of added delay. "
     return (
-        "{cpus} CPUs, Linux {kernel}, {file_system}, Python {python}. "
+        (cluster if report.setting["nodes"] > 1 else "")
+        + "{cpus} CPUs, Linux {kernel}, {file_system}, Python {python}. "
         "Rounds per case and store: {rounds}, of up to {round_seconds:g} s."
     ).format_map(report.setting)
 
@@ -136,7 +151,16 @@ def _warnings(report: Report) -> list[str]:
     return paragraphs or ["<p>No request failed.</p>"]
 
 
-def _rate_panel(comparison: CaseComparison) -> Panel:
+def _rate_chart(report: Report, comparisons: Sequence[CaseComparison], notes: list[str]) -> str:
+    nodes = "three nodes" if report.setting["nodes"] > 1 else "one machine"
+    title = f"Throughput on {nodes} (longer is better), and Ringstack's ratio to the best peer"
+    if (count := report.setting["peer_objects"]) < report.setting["objects"]:
+        notes = [f"The peers' large buckets hold only {count:,} objects.", *notes]
+    panels = [_rate_panel(each, report.setting["objects"]) for each in comparisons]
+    return chart.render(title, panels, notes)
+
+
+def _rate_panel(comparison: CaseComparison, objects: int) -> Panel:
     case = comparison.case
     bars = [
         Bar(
@@ -148,8 +172,10 @@ def _rate_panel(comparison: CaseComparison) -> Panel:
         )
         for figure in (comparison.ringstack, *comparison.peers)
     ]
-    unit = "MB/s" if case.in_megabytes else "operations per second"
-    return Panel(case.title, f"{describe_concurrency(case)}, {unit}", bars, comparison.ratio_text)
+    unit = "MB/s" if case.in_megabytes else "operations/s"
+    bucket = f"{objects:,} objects, " if case.operation in LARGE_BUCKET_OPERATIONS else ""
+    subtitle = f"{bucket}{describe_concurrency(case)}, {unit}"
+    return Panel(case.title, subtitle, bars, comparison.ratio_text, comparison.is_loss)
 
 
 def _cpu_panel(comparison: CaseComparison) -> Panel:
@@ -171,7 +197,7 @@ def _memory_panel(report: Report) -> Panel:
 
 def _measurement_table(report: Report) -> str:
     headers = ["Case", "Connections", "Store", "Operations", "Errors", "p50 ms", "p99 ms"]
-    headers += ["Server CPU ms", "Client CPU ms"]
+    headers += ["Server CPU ms", "Client CPU ms", *link_headers(report)]
     rows = [
         [
             figure.case.title,
@@ -180,6 +206,7 @@ def _measurement_table(report: Report) -> str:
             f"{figure.operations:,}",
             f"{sum(figure.errors.values()):,}",
             *map(number_text, (figure.p50_ms, figure.p99_ms, figure.cpu_ms, figure.client_cpu_ms)),
+            *link_cells(figure),
         ]
         for figure in report.figures
     ]

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from rich.console import Console
 from rich.table import Table
 
-from bench.figure import MIB, RINGSTACK, Ceilings, Figure, StoreSetup, number_text
+from bench.figure import MIB, RINGSTACK, Ceilings, Figure, Fill, StoreSetup, number_text
 from bench.mixed import MixedReport
 from bench.results.comparison import CaseComparison, compare
 from bench.results.verdict import CeilingShare, PeerComparison, by_case, shares, verdicts
@@ -38,6 +38,7 @@ class Report(NamedTuple):
     setting: dict[str, Any]
     peer: str = ""
     setups: Mapping[str, StoreSetup] = MappingProxyType({})
+    fills: Sequence[Fill] = ()
 
     @property
     def ringstack_targets(self) -> list[str]:
@@ -88,6 +89,7 @@ class Report(NamedTuple):
             "of_ceilings": [share.to_json() for share in self.shares],
             "ceilings": {name: round(value, 1) for name, value in self.ceilings._asdict().items()},
             "memory_bytes": self.memory,
+            "fills": [fill._asdict() for fill in self.fills],
             "errors": self.errors,
             "figures": [figure.to_json() for figure in self.figures],
         }
@@ -126,6 +128,8 @@ def show(report: Report) -> None:
         rows = figure_rows(report, target)
         if rows:
             show_table(target, figure_headers(report, target), rows)
+    for fill in report.fills:
+        print(fill.text)
     for target, size in report.memory.items():
         print(f"memory of {target}: {size / MIB:.0f} MiB")
     for label, number in report.errors.items():
@@ -206,9 +210,19 @@ def share_rows(results: Sequence[CeilingShare]) -> Rows:
     ]
 
 
+def link_headers(report: Report) -> list[str]:
+    """Return the heading of the bytes between nodes per operation, if they were measured."""
+    return ["link bytes"] if any(map(link_cells, report.figures)) else []
+
+
+def link_cells(figure: Figure) -> list[str]:
+    """Return the cell for the bytes between nodes per operation, if they were measured."""
+    return [] if figure.link_bytes is None else [f"{figure.link_bytes_per_operation or 0:,}"]
+
+
 def figure_headers(report: Report, target: str) -> list[str]:
     """Return the column headings of a target's table."""
-    headers = ["case", "connections", "/s", "p50 ms", "p99 ms", "CPU ms"]
+    headers = ["case", "connections", "/s", "p50 ms", "p99 ms", "CPU ms", *link_headers(report)]
     return headers + (["vs. peer", "CPU vs. peer"] if report.peer not in {"", target} else [])
 
 
@@ -227,6 +241,7 @@ def figure_rows(report: Report, target: str) -> Rows:
             number_text(figure.p50_ms),
             number_text(figure.p99_ms),
             number_text(figure.cpu_ms),
+            *link_cells(figure),
         ]
         peer = figures.get((report.peer, figure.case))
         if peer is not None and target != report.peer:

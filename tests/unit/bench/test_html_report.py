@@ -4,23 +4,25 @@ from __future__ import annotations
 
 from lxml import etree
 
-from bench.figure import GET, KIB, Case, Ceilings, Figure, StoreSetup
+from bench.figure import GET_ZIPF, HEAD, KIB, Case, Ceilings, Figure, StoreSetup
 from bench.results import html_report
 from bench.results.report import Report, run_settings
 
-CASE = Case(GET, 4 * KIB, 16)
+CASE = Case(GET_ZIPF, 4 * KIB, 16)
 
 
-def report_of(rates_by_target, errors=None):
+def report_of(rates_by_target, errors=None, case=CASE):
     figures = [
-        Figure(target, CASE, int(sum(rates)), 3.0, 1.0, 2.0, 1.0, 0.1, errors or {}, rates)
+        Figure(target, case, int(sum(rates)), 3.0, 1.0, 2.0, 1.0, 0.1, errors or {}, rates)
         for target, rates in rates_by_target.items()
     ]
     return Report(
         figures,
         Ceilings(*[1.0] * 7),
         dict.fromkeys(rates_by_target, 2**28),
-        run_settings(1.0, 3, file_system="ext4"),
+        run_settings(
+            1.0, 3, file_system="ext4", nodes=3, delay_ms=0, objects=100_000, peer_objects=500
+        ),
         setups={"MinIO": StoreSetup("1", "Four drives", "Data & metadata.")},
     )
 
@@ -46,7 +48,7 @@ def test_report_shows_errors_when_no_request_succeeded():
     report = report_of({"ringstack s3": (0,), "MinIO": (0,)}, {"GET returned <wrong> bytes": 7})
     page = html_report.render(report)
     assert report.comparisons[0].ratio is None
-    assert "7 failed: MinIO: GET 4 KiB: GET returned &lt;wrong&gt; bytes" in page
+    assert "7 failed: MinIO: GET Zipf 4 KiB: GET returned &lt;wrong&gt; bytes" in page
     assert "(errors)" in html_report.summary_chart(report)
 
 
@@ -61,3 +63,16 @@ def test_summary_chart_is_valid_xml_and_states_the_sync_behaviour():
     text = " ".join(etree.fromstring(chart).itertext())
     assert "1.50 x" in text
     assert "Syncs: Data & metadata." in text
+
+
+def test_summary_chart_states_the_nodes_and_the_bucket_size():
+    chart = html_report.summary_chart(report_of({"ringstack s3": (300,)}))
+    assert "three nodes" in chart
+    assert "100,000 objects" in chart
+    assert "only 500 objects" in chart
+
+
+def test_summary_chart_shows_a_minor_case_only_if_it_is_lost():
+    for rate, is_shown in ((100, True), (300, False)):
+        report = report_of({"ringstack s3": (rate,), "MinIO": (200,)}, case=Case(HEAD, KIB, 1))
+        assert ("HEAD 1 KiB" in html_report.summary_chart(report)) == is_shown

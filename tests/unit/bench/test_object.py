@@ -21,6 +21,9 @@ from ringstack.object_client.connection import Failed
         ["object", "--data", "/nowhere", "--own"],
         ["object", "--peer", "ceph"],
         ["object", "--svg", "/nowhere/chart.svg"],
+        ["object", "--delay-ms", "1"],
+        ["object", "--nodes", "3", "--api", "swift"],
+        ["object", "--nodes", "3", "--peer-swift"],
         ["mixed", "--data", "/nowhere", "--own"],
     ],
 )
@@ -43,11 +46,11 @@ def test_stopped_cloud_error_suggests_ringstack_up(tmp_path):
 def test_both_apis_are_measured_on_a_temporary_cloud(tmp_path, sizes):
     """Every case completes operations without errors, and the cloud is then removed."""
     arguments = ["bench", "object", "--seconds", "0.2", "--rounds", "1", "--json"]
-    arguments += ["--sizes", ",".join(sizes)]
+    arguments += ["--sizes", ",".join(sizes), "--objects", "500"]
     result = CliRunner().invoke(main, [*arguments, "--scratch", str(tmp_path)])
     assert result.exit_code == 0, result.output
     report = json.loads(result.output)
-    assert len(report["figures"]) == 2 * (4 * len(sizes) * 2 + 3 + 3 + 4)
+    assert len(report["figures"]) == 2 * (4 * len(sizes) * 2 + 3 + 3 + 10)
     assert report["errors"] == {}
     for figure in report["figures"]:
         assert figure["operations"] > 0

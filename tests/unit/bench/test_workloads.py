@@ -3,13 +3,27 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from contextlib import asynccontextmanager
 
-from bench.figure import DELETE, GET, GET_FIRST, GET_STREAM, MIB, PUT, PUT_STREAM, Case
-from bench.target import Target
-from bench.workloads import ListingWorkload, SmallObjectWorkload, StreamWorkload
-from ringstack.object_client.clients import Listed
-from ringstack.object_client.connection import Response
+import pytest
+
+from bench import workloads
+from bench.figure import (
+    DELETE,
+    GET,
+    GET_STREAM,
+    GET_UNIFORM,
+    GET_ZIPF,
+    MIB,
+    MIXED,
+    PUT,
+    PUT_STREAM,
+    Case,
+)
+from bench.target import RoundRobin, Target
+from bench.workloads import LargeBucketWorkload, SmallObjectWorkload, StreamWorkload
+from ringstack.object_client.connection import Failed, Response
 
 CHUNK_BYTES = 300_000  # Chunks of this size straddle the MiB boundaries of a stream.
 
@@ -30,14 +44,12 @@ class MemoryClient:
 
     def __init__(self):
         self.objects, self.read_names = {}, []
-
-    def disconnect(self):
-        pass
-
-    async def create_container(self, container):
-        return Response(200, b"", b"")
+        self.put_failures = 0
 
     async def put(self, container, name, body, size=None):
+        if self.put_failures:
+            self.put_failures -= 1
+            return Response(503, b"", b"")
         self.objects[name] = body if isinstance(body, bytes) else b"".join(body)
         return Response(200, b"", b"")
 
@@ -51,9 +63,6 @@ class MemoryClient:
     async def delete(self, container, name):
         del self.objects[name]
         return Response(204, b"", b"")
-
-    async def list(self, container):
-        return [Listed(name, len(body)) for name, body in sorted(self.objects.items())]
 
     @asynccontextmanager
     async def stream(self, container, name):
@@ -85,16 +94,44 @@ def test_every_delete_round_has_objects_to_delete():
     assert [len(run_round(workload, DELETE, seconds=60).succeeded) for _ in range(3)] == [3, 3, 4]
 
 
-def test_first_reads_never_repeat_a_name_or_use_the_warm_up_object():
+def filled_bucket(put_failures=0):
     target = memory_target()
-    workload = ListingWorkload(target, "c", 31, rounds=3)
-    asyncio.run(workload.prepare())
-    asyncio.run(workload.reset_reads())
-    warm_names = set(target.client.read_names)
-    target.client.read_names.clear()
-    for _ in range(3):
-        assert len(run_round(workload, GET_FIRST, connections=4, seconds=60).succeeded) == 10
-    assert len(set(target.client.read_names) - warm_names) == 30
+    target.client.put_failures = put_failures
+    workload = LargeBucketWorkload(target, "c", 100)
+    asyncio.run(workload.fill(range(100)))
+    return workload, target.client
+
+
+def test_fill_retries_and_counts_transient_failures(monkeypatch):
+    monkeypatch.setattr(workloads, "FILL_RETRY_DELAYS_S", (0, 0))
+    workload, client = filled_bucket(put_failures=130)
+    assert len(set(client.objects.values())) == 100
+    assert workload.retries == {"PUT returned 503": 130}
+    with pytest.raises(Failed, match="503"):
+        filled_bucket(put_failures=201)
+
+
+@pytest.mark.parametrize(("operation", "expected"), [(GET_UNIFORM, 18), (GET_ZIPF, 193)])
+def test_reads_of_the_most_popular_key_match_the_distribution(operation, expected):
+    workload, client = filled_bucket()
+    assert not run_round(workload, operation, connections=1000).errors
+    assert max(Counter(client.read_names).values()) == pytest.approx(expected, rel=0.3)
+
+
+def test_mixed_load_keeps_the_filled_objects_and_checks_bodies():
+    workload, client = filled_bucket()
+    filled = set(client.objects)
+    assert not run_round(workload, MIXED, connections=200).errors
+    assert filled < set(client.objects)
+    client.objects.update(dict.fromkeys(filled, bytes(4096)))
+    assert set(run_round(workload, MIXED, connections=20).errors) == {"GET returned wrong bytes"}
+
+
+def test_requests_are_spread_evenly_over_the_nodes():
+    clients = [MemoryClient() for _ in range(3)]
+    target = Target("cluster", RoundRobin(clients), [], name_mark=b"")
+    asyncio.run(LargeBucketWorkload(target, "c", 30).fill(range(30)))
+    assert [len(client.objects) for client in clients] == [10, 10, 10]
 
 
 def test_stream_with_reordered_blocks_is_an_error():
