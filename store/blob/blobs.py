@@ -62,7 +62,7 @@ class WrittenBlob(NamedTuple):
 class Blobs:
     """Blob client of one process.
 
-    With `keep_cached`, the replica of each new blob that is read first stays in the page cache.
+    With `keep_cached`, each machine keeps the replica that it reads first in its page cache.
     """
 
     def __init__(self, cluster: Cluster, *, keep_cached: bool = False) -> None:
@@ -88,7 +88,7 @@ class Blobs:
         blob = blob or self._env.random_bytes(wire.BLOB_ID_BYTES)
         layout = layout_of(policy, len(stripe))
         primaries, handoffs = self._primaries_and_handoffs(policy, blob, layout)
-        shared_buffer = cached = None
+        shared_buffer, cached = None, []
         if layout.coded:
             pieces = await self._fragments(policy, blob, owner, stripe)
         else:
@@ -98,11 +98,12 @@ class Blobs:
                 put, stripe, [target.bulk for target in primaries]
             )
             if self._keep_cached:
-                cached = _read_order(blob, primaries)[0]
+                first, *others = _read_order(blob, primaries)
+                cached = [first, *(target for target in others if not target.link.is_local)]
         state = BlobWrite(primaries, handoffs, layout.needed)
         executor = _WriteExecutor(state, pieces, shared_buffer, self._health)
-        if cached is not None:
-            executor.keep_cached(cached, partial(self._on_cached, put, cached))
+        if cached:
+            executor.keep_cached(cached, partial(self._on_cached, put))
         try:
             stamp = await executor.run()
         except BaseException:
@@ -426,12 +427,14 @@ class _WriteExecutor:
         self._slow_timers: dict[Send[Target], asyncio.TimerHandle] = {}
         self._last_piece_timer: asyncio.TimerHandle | None = None
         self._stamp = wire.NOTHING_NEW
-        self._cached: Target | None = None
-        self._on_cached: Callable[[Frame], None] = _ignore
+        self._cached: Sequence[Target] = ()
+        self._on_cached: Callable[[Target, Frame], None] = _ignore
 
-    def keep_cached(self, target: Target, on_stored: Callable[[Frame], None]) -> None:
-        """Request that one device keep its piece in the page cache, and pass on its response."""
-        self._cached, self._on_cached = target, on_stored
+    def keep_cached(
+        self, targets: Sequence[Target], on_stored: Callable[[Target, Frame], None]
+    ) -> None:
+        """Request that devices keep their pieces in the page cache, and pass on their responses."""
+        self._cached, self._on_cached = targets, on_stored
 
     async def run(self) -> int:
         """Wait until enough pieces are durable; return their devices' lowest generation."""
@@ -513,7 +516,7 @@ class _WriteExecutor:
 
     async def _put_piece(self, send: Send[Target]) -> int:
         device, _, bulk = send.device
-        is_cached = send.device == self._cached
+        is_cached = send.device in self._cached
         operation = wire.PUT_CACHED_BLOB if is_cached else wire.PUT_BLOB
         self._slow_timers[send] = self._loop.call_later(WRITE_HEDGE_S, self._send_hedge, send)
         try:
@@ -526,7 +529,7 @@ class _WriteExecutor:
                 if frame is None:
                     frame = await bulk.request(operation, device, *self._pieces[send.piece])
             if is_cached and frame.status == wire.OK:
-                self._on_cached(frame)
+                self._on_cached(send.device, frame)
             if frame.status == wire.OK and not self._future.done():
                 self._stamp = min(self._stamp, maintenance_wire.decode_count(frame.head))
             return frame.status
@@ -566,6 +569,5 @@ def _no_quorum(*, full: bool) -> Exception:
     )
 
 
-def _ignore(frame: Frame) -> None:
+def _ignore(*_: object) -> None:
     """Discard a response."""
-    del frame

@@ -23,7 +23,7 @@ from store.contract import Check, VersionDelete
 from store.record import ObjectRecord
 
 ENTRIES_MAX = 1000
-CONCURRENT_MAX = 32
+CONCURRENT_MAX = 128  # Concurrent deletions share their messages and syncs.
 
 
 class Entry(NamedTuple):
