@@ -30,16 +30,11 @@ IDLE_S = 20.0
 DEADLINE_S = 300.0
 
 
-class Cloud:
-    """A running cloud and an authenticated connection to its API process."""
+class Client:
+    """An authenticated connection to an API process. `env` has the output of `ringstack env`."""
 
-    def __init__(self, python: Path, data: Path) -> None:
-        self._python, self._data = python, data
-        ports = ("--object-port", "0", "--api-port", "0")
-        self.command("up", "--detach", "--without", "compute", *ports)
-        self.env = json.loads(self.command("env", "--format", "json"))
-        processes = json.loads(self.command("status", "--json"))["processes"]
-        self.pid = next(process["pid"] for process in processes if process["name"] == "apid")
+    def __init__(self, env: dict[str, str]) -> None:
+        self.env = env
         self._connection = http.client.HTTPConnection(urlsplit(self.env["OS_AUTH_URL"]).netloc)
         self._token = ""
         domain = {"domain": {"id": "default"}}
@@ -48,11 +43,6 @@ class Cloud:
         scope = {"project": {"name": self.env["OS_PROJECT_NAME"], **domain}}
         login = {"auth": {"identity": identity, "scope": scope}}
         self.project_id = self.request("/identity/v3/auth/tokens", login)["token"]["project"]["id"]
-
-    def command(self, *arguments: str) -> str:
-        """Run a `ringstack` command and return its output."""
-        command = [str(self._python.with_name("ringstack")), *arguments, "--data", str(self._data)]
-        return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
     def request(self, path: str, body: object = None, method: str = "POST") -> Any:
         """Send a request, which is a GET if there is no body, and return the decoded response."""
@@ -66,6 +56,23 @@ class Cloud:
         assert response.status < 300, f"{path}: {response.status} {text!r}"
         self._token = response.getheader("X-Subject-Token", self._token)
         return json.loads(text or "null")
+
+
+class Cloud(Client):
+    """A running cloud and an authenticated connection to its API process."""
+
+    def __init__(self, python: Path, data: Path) -> None:
+        self._python, self._data = python, data
+        ports = ("--object-port", "0", "--api-port", "0")
+        self.command("up", "--detach", "--without", "compute", *ports)
+        super().__init__(json.loads(self.command("env", "--format", "json")))
+        processes = json.loads(self.command("status", "--json"))["processes"]
+        self.pid = next(process["pid"] for process in processes if process["name"] == "apid")
+
+    def command(self, *arguments: str) -> str:
+        """Run a `ringstack` command and return its output."""
+        command = [str(self._python.with_name("ringstack")), *arguments, "--data", str(self._data)]
+        return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
 
     def cpu_ms(self, work: Callable[[], object], count: int = 1) -> float:
         """Run `work` `count` times and return the API process's CPU milliseconds for each."""
@@ -100,7 +107,7 @@ def wait_until(condition: Callable[[], bool]) -> None:
         time.sleep(0.25)
 
 
-def prepare_server(cloud: Cloud) -> dict[str, Any]:
+def prepare_server(cloud: Client) -> dict[str, Any]:
     """Create a flavor, an image and a network, and return a request for a server with them."""
     flavor = {"id": "1", "name": "small", "ram": 64, "vcpus": 1, "disk": 1}
     cloud.request("/compute/v2.1/flavors", {"flavor": flavor})
@@ -116,7 +123,7 @@ def prepare_server(cloud: Cloud) -> dict[str, Any]:
     return {"server": {"name": "a", "flavorRef": "1", "imageRef": image_id, "networks": networks}}
 
 
-def create_server(cloud: Cloud, body: dict[str, Any]) -> str:
+def create_server(cloud: Client, body: dict[str, Any]) -> str:
     """Create a server, wait until it is active and return its API path."""
     path = "/compute/v2.1/servers/" + str(
         cloud.request("/compute/v2.1/servers", body)["server"]["id"]
@@ -126,21 +133,25 @@ def create_server(cloud: Cloud, body: dict[str, Any]) -> str:
     return path
 
 
+def read_paths(cloud: Client, body: dict[str, Any], server_path: str) -> dict[str, str]:
+    """Return the path of each common read, given a server's create request and its path."""
+    return {
+        "GET a server": server_path,
+        "GET a flavor": "/compute/v2.1/flavors/1",
+        "GET a project": f"/identity/v3/projects/{cloud.project_id}",
+        "GET an image": f"/image/v2/images/{body['server']['imageRef']}",
+        "list networks": "/network/v2.0/networks",
+        "list volumes": f"/volume/v3/{cloud.project_id}/volumes/detail",
+    }
+
+
 def measure(cloud: Cloud) -> Iterator[tuple[str, float]]:
     """Yield the name of each operation and its CPU milliseconds."""
     body = prepare_server(cloud)
     with cloud.fake_hosts("busy", 1):
         server_path = create_server(cloud, body)
         yield "create a server", cloud.cpu_ms(lambda: create_server(cloud, body), SERVERS)
-        paths = {
-            "GET a server": server_path,
-            "GET a flavor": "/compute/v2.1/flavors/1",
-            "GET a project": f"/identity/v3/projects/{cloud.project_id}",
-            "GET an image": f"/image/v2/images/{body['server']['imageRef']}",
-            "list networks": "/network/v2.0/networks",
-            "list volumes": f"/volume/v3/{cloud.project_id}/volumes/detail",
-        }
-        for name, path in paths.items():
+        for name, path in read_paths(cloud, body, server_path).items():
             yield name, cloud.cpu_ms(partial(cloud.request, path), REQUESTS)
     sts = boto3.client(
         "sts",
