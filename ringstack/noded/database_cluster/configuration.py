@@ -90,6 +90,7 @@ def etcd_arguments(site: Site, controllers: Sequence[Member]) -> list[str]:
         "initial-cluster-state": "new" if site.seat.is_founder else "existing",
         "initial-cluster-token": site.seat.id,  # The founders share their seat's ID.
         "pre-vote": "true",  # A member that returns from a partition causes no election.
+        "heartbeat-interval": "200",  # The longest that the default election timeout allows.
         "auto-compaction-retention": "1",
         "snapshot-count": "5000",
         "logger": "zap",
@@ -238,6 +239,8 @@ def haproxy_settings(cluster_listen: str, controllers: Sequence[Member], authori
         "  default-server inter 1s fastinter 500ms fall 3 rise 1 init-addr libc,none",
         "  default-server on-marked-down shutdown-sessions",
         f"  default-server check check-ssl verify required ca-file {authority}",
+        # A check resumes a TLS 1.2 session without a key exchange, which halves its CPU time.
+        "  default-server ssl-min-ver TLSv1.2 ssl-max-ver TLSv1.2",
         *(
             f"  server {member.name} {endpoint(member, node_ports.POSTGRESQL)}"
             f" port {node_port(member.address, node_ports.PATRONI)}"

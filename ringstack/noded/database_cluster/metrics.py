@@ -16,7 +16,7 @@ from ringstack.noded.database_cluster.verdict import Health, synchronous_standby
 
 log = logging.getLogger("ringstack.noded")
 
-EVERY_S = 15.0
+EVERY_S = 30.0  # A query takes 15 TLS handshakes. The alerts wait for at least a minute.
 
 
 class DatabaseMetrics:

@@ -197,7 +197,13 @@ class Etcd(SeatProgram):
     async def start(self) -> Child:
         await self.prepare()
         controllers = controller_members(self.record, self.trust.membership())
-        command = ["etcd", *configuration.etcd_arguments(self.site, controllers)]
+        # With more threads, an idle etcd spends much of its time in waking them.
+        command = [
+            "env",
+            "GOMAXPROCS=1",
+            "etcd",
+            *configuration.etcd_arguments(self.site, controllers),
+        ]
         return Child(command, seat_files.daemon_account(self.installation))
 
     def ports(self) -> dict[str, int]:
