@@ -82,7 +82,7 @@ async def list_after(db: Connection, number: int) -> list[Revocation]:
 async def load_new(database: Database, revoked: RevocationList) -> None:
     """Update the in-memory list `revoked` with the stored revocations that it does not have yet."""
     while True:
-        async with database.read() as db:
+        async with database.read(snapshot=False) as db:
             events = await list_after(db, revoked.last)
         for event in events:
             revoked.add(event)

@@ -217,7 +217,7 @@ class Worker(Generic[S, P]):
         return claimed, began_s
 
     async def _has_ready_jobs(self) -> bool:
-        async with self._service.database.read() as db:
+        async with self._service.database.read(snapshot=False) as db:
             now_us = self._service.now_us()
             return await self._queue.has_ready(db, now_us, self._running, self._handlers)
 

@@ -105,7 +105,7 @@ class Connection(abc.ABC):
 class Backend(Protocol):
     """A pool of connections to one database. `Database` documents the three transactions."""
 
-    def read(self) -> AbstractAsyncContextManager[Connection]: ...
+    def read(self, *, snapshot: bool = True) -> AbstractAsyncContextManager[Connection]: ...
 
     async def wait_for_recovery(self) -> None:
         """Wait briefly if writes have been failing, before the caller queues for the write lock."""

@@ -224,15 +224,19 @@ class Database:
         return writer.connection if writer.task is asyncio.current_task() else None
 
     @contextlib.asynccontextmanager
-    async def read(self) -> AsyncIterator[Connection]:
-        """Yield a connection with a consistent snapshot, or raise Unavailable."""
+    async def read(self, *, snapshot: bool = True) -> AsyncIterator[Connection]:
+        """Yield a connection with a consistent snapshot, or raise Unavailable.
+
+        With `snapshot=False`, each statement may see newer commits, and must be a SELECT. That
+        saves a round trip to PostgreSQL, so use it for a frequent read of one statement.
+        """
         if (shared := self._shared()) is not None:
             yield shared
             return
         async with (
             Span("read", "database"),
             self._turn_to_read(),
-            self._connected(self._backend.read()) as connection,
+            self._connected(self._backend.read(snapshot=snapshot)) as connection,
         ):
             yield connection
 

@@ -1,4 +1,4 @@
-"""The PostgreSQL backend, on SQLAlchemy's asyncio engine and asyncpg.
+"""The PostgreSQL backend, on asyncpg.
 
 The server, the network and other clients may each stop at any point without closing a connection,
 so every wait has a limit. See "Database outages" in docs/internals/high-availability.md.
@@ -10,13 +10,11 @@ import asyncio
 import contextlib
 import logging
 import math
-import weakref
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager
 from typing import Any
 
 import sqlalchemy as sa
-from sqlalchemy.ext.asyncio import AsyncConnection, create_async_engine
+from sqlalchemy.ext.asyncio import create_async_engine
 
 from core.errors import describe
 from core.fair_lock import is_tenant
@@ -30,20 +28,16 @@ from core.sql.connection import (
     T,
     database_unavailable,
 )
-from core.sql.sqlite_statements import JSON_OPTIONS
+from core.sql.postgresql_pool import RESPONSE_S, Mode, Pool, Session
+from core.sql.statements import JSON_OPTIONS, Prepared, prepare
 
 log = logging.getLogger("ringstack.database")
 
 READERS_MAX = 14
-# The pool retains a connection for each reader and the writer. A smaller pool would make a busy
-# server start a new process, with a TLS handshake, for many transactions.
-POOL_SIZE = READERS_MAX + 1
-BATCH_ROWS = 200  # Rows decoded before other tasks may run.
 CLOCK_MAX_AGE_S = 5.0
 
 WATCHDOG_S = 1.0
 SUSPECT_S = 2.0  # After this much silence, a second connection checks that the server responds.
-RESPONSE_S = 5.0  # Limit for connecting, and for a statement that does no work.
 STATEMENT_S = 30.0
 COMMIT_S = 10.0
 LOCK_WAIT_S = 8.0
@@ -97,19 +91,17 @@ class PostgresConnection(Connection):
     """One transaction's connection, which a watchdog aborts if the server stays silent.
 
     Args:
-        connection: SQLAlchemy's connection.
-        driver: The asyncpg connection underneath.
+        session: The session, which `release` returns to its pool.
         on_silence: Called repeatedly while the transaction makes no progress.
     """
 
-    def __init__(
-        self, connection: AsyncConnection, driver: Any, on_silence: Callable[[], object]
-    ) -> None:
+    def __init__(self, session: Session, on_silence: Callable[[], object]) -> None:
         super().__init__()
-        self.sqlalchemy = connection
         self.limit_s = STATEMENT_S  # The longest time between the starts of two statements.
         self.has_timed_out = False
-        self._driver = driver
+        self._session = session
+        self._driver = session.driver
+        self._has_committed = self._is_released = False
         self._on_silence = on_silence
         self._loop = asyncio.get_running_loop()
         self._progress_s = self._loop.time()
@@ -118,24 +110,52 @@ class PostgresConnection(Connection):
     async def execute(
         self, statement: sa.Executable, values: Parameters | Sequence[Parameters] | None = None
     ) -> Result[*tuple[Any, ...]]:
-        self._progress_s = self._loop.time()
-        return await _result(await self.sqlalchemy.execute(statement, values))
+        value_sets = values if isinstance(values, Sequence) else [values or {}]
+        session = self._use()
+        return await session.run(prepare(statement, value_sets, session.sqlalchemy.dialect))
 
     async def exec_driver_sql(
         self, sql: str, values: Sequence[object] = ()
     ) -> Result[*tuple[Any, ...]]:
-        self._progress_s = self._loop.time()
-        return await _result(await self.sqlalchemy.exec_driver_sql(sql, tuple(values)))
+        return await self._use().run(Prepared(sql, [values]))
+
+    async def control(self, sql: str) -> None:
+        """Run statements that return nothing, such as SAVEPOINT."""
+        await self._use().control(sql)
 
     async def run_sync(self, function: Callable[..., T], *arguments: object) -> T:
-        self._progress_s = self._loop.time()
-        return await self.sqlalchemy.run_sync(function, *arguments)
+        session = self._use()
+        try:
+            async with session.sqlalchemy.begin():  # With AUTOCOMMIT, this sends no statements.
+                return await session.sqlalchemy.run_sync(function, *arguments)
+        except asyncio.CancelledError:
+            session.is_interrupted = True
+            raise
+        finally:
+            session.pool.clear_statements()
 
-    def begin_nested(self) -> AbstractAsyncContextManager[object]:
-        return self.sqlalchemy.begin_nested()
+    @contextlib.asynccontextmanager
+    async def begin_nested(self) -> AsyncIterator[None]:
+        await self.control("SAVEPOINT nested")  # The name refers to the innermost savepoint.
+        try:
+            yield
+            await self.control("RELEASE nested")
+        except BaseException:
+            if not self._is_lost():
+                await self.control("ROLLBACK TO nested; RELEASE nested")
+            raise
+
+    def _use(self) -> Session:
+        assert not self._is_released, "the transaction has ended"
+        self.check_open()
+        self._progress_s = self._loop.time()
+        return self._session
+
+    def _is_lost(self) -> bool:
+        return self._session.is_interrupted or bool(self._driver.is_closed())
 
     def check_open(self) -> None:
-        if self._driver.is_closed():
+        if self._is_lost():
             raise database_unavailable()
 
     async def commit(self) -> None:
@@ -145,7 +165,7 @@ class PostgresConnection(Connection):
         and reports success with a warning. Such a commit is never acknowledged. When this task is
         cancelled, the connection is aborted, because asyncpg would otherwise cancel that wait.
         """
-        self.check_open()  # The driver's commit does nothing on a closed connection.
+        self.check_open()
         warnings: list[str] = []
 
         def on_message(_driver: object, message: object) -> None:
@@ -153,7 +173,7 @@ class PostgresConnection(Connection):
 
         self.limit_s, self._progress_s = COMMIT_S, self._loop.time()
         self._driver.add_log_listener(on_message)
-        committing = asyncio.create_task(self.sqlalchemy.commit())
+        committing = asyncio.create_task(self.control(f"COMMIT;{Mode.WRITE.value}"))
         try:
             await asyncio.shield(committing)
         except asyncio.CancelledError:
@@ -164,20 +184,21 @@ class PostgresConnection(Connection):
             self._driver.remove_log_listener(on_message)
         if warnings:
             raise ServerUnavailable(f"the commit is not confirmed: {warnings[0]}")
+        self._has_committed = True
 
     async def release(self) -> None:
-        """Roll back, and return the connection to the pool or discard it."""
-        self.limit_s, self._progress_s = RESPONSE_S, self._loop.time()
-        try:
-            if not self._driver.is_closed():
-                await self.sqlalchemy.rollback()
-        except (sa.exc.SQLAlchemyError, OSError):  # The server rolls back a lost connection.
-            self._driver.terminate()
-        finally:
-            self._watchdog.cancel()
-        if self._driver.is_closed():
-            await self.sqlalchemy.invalidate()
-        await self.sqlalchemy.close()
+        """Return the session to the pool. Only a write waits for its rollback, and its lock."""
+        session, rollback = self._session, None
+        self._is_released = True
+        self._watchdog.cancel()
+        has_begun = session.mode is not Mode.AUTOCOMMIT
+        if self._is_lost() or (
+            not self._has_committed and (has_begun or self._driver.is_in_transaction())
+        ):
+            rollback = session.start_rollback(chain=True)
+        session.pool.release(session)
+        if rollback is not None and (session.mode is Mode.WRITE or self._is_lost()):
+            await asyncio.wait([rollback])
 
     def _check_progress(self) -> None:
         silent_s = self._loop.time() - self._progress_s
@@ -190,18 +211,6 @@ class PostgresConnection(Connection):
         self._watchdog = self._loop.call_later(WATCHDOG_S, self._check_progress)
 
 
-async def _result(result: sa.CursorResult[Any]) -> Result[*tuple[Any, ...]]:
-    if not result.returns_rows:
-        return Result((), [], result.rowcount)
-    all_rows: list[Any] = []
-    while batch := result.fetchmany(BATCH_ROWS):
-        all_rows += map(tuple, batch)
-        if len(batch) == BATCH_ROWS:
-            await asyncio.sleep(0)
-    # SQLAlchemy's names are a subclass of str, which msgspec rejects as a key.
-    return Result(tuple(map(str, result.keys())), all_rows, result.rowcount)
-
-
 class PostgresBackend:
     """A pool of connections to a PostgreSQL server, whose time `clock` follows.
 
@@ -211,31 +220,29 @@ class PostgresBackend:
 
     def __init__(self, url: str, clock: Clock) -> None:
         self._clock = clock
-        self._engine = create_async_engine(
+        engine = create_async_engine(
             url,
-            pool_size=POOL_SIZE,
-            max_overflow=-1,  # `_readers` and the caller's write lock limit the connections.
+            poolclass=sa.NullPool,
+            isolation_level="AUTOCOMMIT",  # Sessions begin and end their own transactions.
             hide_parameters=True,  # Keep the parameters of failed statements out of the log.
             # A standby would serve outdated rows, and would grant the advisory lock.
             connect_args={"server_settings": SERVER_SETTINGS, "target_session_attrs": "primary"},
             **JSON_OPTIONS,
         )
-        self._drivers: weakref.WeakSet[Any] = weakref.WeakSet()
+        self._pool = Pool(engine)  # `_readers` and the caller's write lock limit its size.
         self._readers = asyncio.Semaphore(READERS_MAX)
         self._reads = CircuitBreaker(self._probe_server)
         self._writes = CircuitBreaker(self._probe_lock)
-        sa.event.listen(self._engine.sync_engine, "checkout", _reject_closed)
 
     @contextlib.asynccontextmanager
-    async def read(self) -> AsyncIterator[Connection]:
+    async def read(self, *, snapshot: bool = True) -> AsyncIterator[Connection]:
         await self._reads.wait_for_recovery()
         self._reads.check()
-        async with asyncio.timeout(STATEMENT_S):
+        async with asyncio.timeout(STATEMENT_S if self._readers.locked() else None):
             await self._readers.acquire()
         try:
             self._reads.check()
-            async with self._connect() as connection:
-                await connection.sqlalchemy.execution_options(isolation_level="REPEATABLE READ")
+            async with self._connect(Mode.SNAPSHOT if snapshot else Mode.AUTOCOMMIT) as connection:
                 if self._clock.age_s() > CLOCK_MAX_AGE_S:
                     self._clock.set((await connection.execute(READ_CLOCK)).scalar_one())
                 yield connection
@@ -248,7 +255,7 @@ class PostgresBackend:
     @contextlib.asynccontextmanager
     async def write(self) -> AsyncIterator[Connection]:
         self._writes.check()
-        async with self._connect() as connection:
+        async with self._connect(Mode.WRITE) as connection:
             await self._take_lock(connection, LOCK_WAIT_S)
             yield connection
             await connection.commit()
@@ -259,7 +266,7 @@ class PostgresBackend:
 
     @contextlib.asynccontextmanager
     async def alter(self) -> AsyncIterator[Connection]:
-        async with self._connect() as connection:
+        async with self._connect(Mode.WRITE) as connection:
             await self._take_lock(connection, math.inf)  # Another node may be migrating.
             await connection.execute(ALLOW_SCHEMA_CHANGE)
             connection.limit_s = math.inf
@@ -269,29 +276,30 @@ class PostgresBackend:
     async def close(self) -> None:
         await self._reads.close()
         await self._writes.close()
-        await self._engine.dispose()
+        await self._pool.close()
 
     @contextlib.asynccontextmanager
-    async def _connect(self) -> AsyncIterator[PostgresConnection]:
+    async def _connect(self, mode: Mode) -> AsyncIterator[PostgresConnection]:
         """Yield a connection and roll it back at the end. Raise ServerUnavailable if it fails."""
         try:
-            async with asyncio.timeout(RESPONSE_S):
-                pooled = await self._engine.connect()
+            session = await self._pool.acquire(mode)
         except Exception as error:  # The driver's errors have no common base class.
             raise self._trip(describe(getattr(error, "orig", error))) from error
-        driver: Any = (await pooled.get_raw_connection()).driver_connection
-        self._drivers.add(driver)
-        connection = PostgresConnection(pooled, driver, self._reads.start_probe)
+        connection = PostgresConnection(session, self._reads.start_probe)
         try:
+            connection.limit_s = RESPONSE_S
+            await session.begin(mode)
+            connection.limit_s = STATEMENT_S
             yield connection
         except Exception as error:
             if connection.has_timed_out:
-                raise self._trip(f"no response within {connection.limit_s:.0f} s") from error
-            if driver.is_closed():
+                reason = f"no response within {connection.limit_s:.0f} s"
+                raise self._trip(reason) from TimeoutError(reason)
+            if session.driver.is_closed():
                 raise ServerUnavailable(describe(getattr(error, "orig", error))) from error
             raise
         finally:
-            await asyncio.shield(connection.release())
+            await connection.release()
 
     def _trip(self, reason: str) -> ServerUnavailable:
         self._reads.trip(reason)
@@ -313,7 +321,7 @@ class PostgresBackend:
             else:
                 connection.limit_s = STATEMENT_S
                 return
-            await connection.sqlalchemy.rollback()
+            await connection.control(f"ROLLBACK;{Mode.WRITE.value}")
             if (await connection.execute(EVICT_STALLED_HOLDER)).scalar():
                 log.warning("ended the session of a stalled client that held the write lock")
         self._writes.trip(reason := f"the write lock was not released within {wait_s:.0f} s")
@@ -321,29 +329,21 @@ class PostgresBackend:
 
     async def _probe_server(self) -> None:
         """Run a trivial statement. If the server is silent, abort all older connections too."""
-        connection, older_drivers = None, list(self._drivers)
+        older_drivers = [session.driver for session in self._pool.sessions]
         try:
-            async with self._connect() as connection:
+            async with self._connect(Mode.AUTOCOMMIT) as connection:
                 connection.limit_s = RESPONSE_S
                 await connection.execute(READ_CLOCK)
         except (ServerUnavailable, sa.exc.SQLAlchemyError) as error:
-            if isinstance(error.__cause__, TimeoutError) or (
-                connection is not None and connection.has_timed_out
-            ):
+            if isinstance(error.__cause__, TimeoutError):
                 for driver in older_drivers:
                     driver.terminate()
             raise self._trip(describe(getattr(error, "orig", error))) from error
 
     async def _probe_lock(self) -> None:
         try:
-            async with self._connect() as connection:
+            async with self._connect(Mode.WRITE) as connection:
                 await self._take_lock(connection, LOCK_WAIT_S)
         except sa.exc.SQLAlchemyError as error:
             raise ServerUnavailable(describe(getattr(error, "orig", error))) from error
         self._reads.reset()  # Their own probe may still be waiting for the previous server.
-
-
-def _reject_closed(connection: Any, _record: object, _proxy: object) -> None:
-    """Make the pool replace a connection that was closed while it was idle."""
-    if connection.driver_connection.is_closed():
-        raise sa.exc.DisconnectionError

@@ -117,7 +117,9 @@ async def filter_in(
     db: Connection, table: Table[R], column: str, values: Iterable[str], *order: str
 ) -> list[R]:
     """Return the rows whose `column` is in `values`, sorted by the `order` columns."""
-    return await fetch_all(db, _select_in(table, column, order), {"among": list(values)})
+    if not (among := list(values)):
+        return []
+    return await fetch_all(db, _select_in(table, column, order), {"among": among})
 
 
 @cache

@@ -25,7 +25,7 @@ from core.errors import Corrupt
 from core.fair_scheduler import pause_if_due
 from core.real import thread_cpu_s
 from core.sql.connection import Connection, Parameters, Result, T, database_unavailable
-from core.sql.sqlite_statements import JSON_OPTIONS, Prepared, convert_rows, prepare
+from core.sql.statements import JSON_OPTIONS, Prepared, convert_rows, prepare
 
 BUSY_TIMEOUT_S = 10
 LOCK_RETRY_S = 0.005
@@ -317,7 +317,8 @@ class SqliteBackend:
         self._idle: list[SqliteConnection] = []
         self._slots = asyncio.Semaphore(CONNECTIONS_MAX)
 
-    def read(self) -> AbstractAsyncContextManager[Connection]:
+    def read(self, *, snapshot: bool = True) -> AbstractAsyncContextManager[Connection]:
+        del snapshot  # A snapshot costs nothing here.
         return self._transaction(write=False)
 
     async def wait_for_recovery(self) -> None:

@@ -15,6 +15,7 @@ from core.real import RealEnv
 from core.sql import postgresql
 from core.sql.database import Database
 from core.sql.outage import HEARTBEAT_TIMEOUT_US
+from core.sql.postgresql_pool import RESPONSE_S
 from ringstack.apid.database_watch import record_downtime
 from tests.support.servers.postgres import PostgresServer
 from tests.support.servers.tcp_relay import Relay
@@ -130,14 +131,14 @@ def test_first_transactions_after_a_failover_succeed(harness: Harness) -> None:
 def test_queued_transactions_fail_together_if_the_server_is_silent(harness: Harness) -> None:
     async def scenario() -> None:
         harness.relay.stall()
-        with within(postgresql.SUSPECT_S + postgresql.RESPONSE_S + 1):
+        with within(postgresql.SUSPECT_S + RESPONSE_S + 1):
             await assert_all_unavailable(
                 *(call(harness.relayed) for call in (read, write) for _ in range(QUEUED))
             )
         with within(1):
             await assert_all_unavailable(read(harness.relayed), write(harness.relayed))
         harness.relay.heal()
-        with within(postgresql.RESPONSE_S):
+        with within(RESPONSE_S):
             await until(lambda: read(harness.relayed, "SELECT 1"))
         # No silent connection remains in the pool.
         assert await asyncio.gather(*(read(harness.relayed) for _ in range(20))) == [0] * 20

@@ -15,7 +15,7 @@ import requests
 from botocore.exceptions import ClientError
 
 from authd.token.key_reserve import SCAN_INTERVAL_S
-from core.sql import postgresql
+from core.sql import postgresql_pool
 from tests.support.labs.ha_lab import Api
 from tests.support.labs.two_node_lab import until
 from tests.support.running_cloud import RunningCloud
@@ -151,7 +151,7 @@ def test_apis_return_503_while_s3_keeps_working(
     harness.relay.heal()
 
     if fault is Relay.stall:  # The last attempt to connect must time out first.
-        time.sleep(postgresql.RESPONSE_S + 1)
+        time.sleep(postgresql_pool.RESPONSE_S + 1)
     harness.api.call("DELETE", path)
     assert {path: harness.get(path).status_code for path in ERROR_MARKS} == dict.fromkeys(
         ERROR_MARKS, 200

@@ -18,8 +18,9 @@ import sqlalchemy as sa
 
 from core.sql import schema_upgrade
 from core.sql.database import Database, Schema
+from core.sql.postgresql_pool import Session
 from core.sql.sqlite import Connect, SqliteConnection
-from core.sql.sqlite_statements import Prepared
+from core.sql.statements import Prepared
 
 ALL = ["sqlite", "postgresql"]
 DEFAULT_BACKENDS = ALL if os.environ.get("RINGSTACK_ALL_DATABASES") else ALL[:1]
@@ -64,18 +65,15 @@ def _empty_sqlite_file(schemas: tuple[Schema, ...]) -> bytes:
 def recorded_statements() -> Iterator[list[tuple[str, Any]]]:
     """Record the SQL text and the values of every statement, on either backend."""
     statements: list[tuple[str, Any]] = []
-    run = SqliteConnection.run
 
-    async def run_and_record(connection: SqliteConnection, prepared: Prepared) -> Any:
-        statements.append((prepared.sql, prepared.values[0]))
-        return await run(connection, prepared)
+    def recording(owner: Any) -> contextlib.AbstractContextManager[object]:
+        run = owner.run
 
-    def record(_connection: object, _cursor: object, sql: str, values: Any, *_: object) -> None:
-        statements.append((sql, values))
+        async def run_and_record(connection: object, prepared: Prepared) -> Any:
+            statements.append((prepared.sql, prepared.values[0]))
+            return await run(connection, prepared)
 
-    sa.event.listen(sa.Engine, "before_cursor_execute", record)
-    try:
-        with mock.patch.object(SqliteConnection, "run", run_and_record):
-            yield statements
-    finally:
-        sa.event.remove(sa.Engine, "before_cursor_execute", record)
+        return mock.patch.object(owner, "run", run_and_record)
+
+    with recording(SqliteConnection), recording(Session):
+        yield statements

@@ -6,7 +6,8 @@ decreases, even across a deletion, so equal versions imply equal contents.
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from functools import cache
+from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
@@ -31,17 +32,15 @@ async def read(db: Connection, name: str) -> Document:
 
 async def read_all(db: Connection, prefix: str) -> dict[str, Document]:
     """Return the documents whose names start with `prefix`, including deleted ones, by name."""
-    statement = sa.select(document).where(_starts_with(prefix))
     return {
         row["name"]: Document(row["version"], row["body"])
-        for row in await rows.fetch_all(db, statement)
+        for row in await rows.fetch_all(db, _select_all(prefix))
     }
 
 
 async def versions(db: Connection, prefix: str) -> dict[str, int]:
     """Return the versions of the documents that `read_all` returns, without reading the bodies."""
-    statement = sa.select(document.c.name, document.c.version).where(_starts_with(prefix))
-    return dict(await rows.fetch_tuples(db, statement))
+    return dict(await rows.fetch_tuples(db, _select_versions(prefix)))
 
 
 async def write(db: Connection, name: str, body: bytes | None, *, expected_version: int) -> int:
@@ -77,6 +76,16 @@ async def confirm(db: Connection, name: str) -> None:
     See `state_rows.confirm` for the reason.
     """
     await rows.update_where(db, document, {"name": name}, document.c.name == name)
+
+
+@cache
+def _select_all(prefix: str) -> sa.Select[Any]:
+    return sa.select(document).where(_starts_with(prefix))
+
+
+@cache
+def _select_versions(prefix: str) -> sa.Select[str, int]:
+    return sa.select(document.c.name, document.c.version).where(_starts_with(prefix))
 
 
 def _starts_with(prefix: str) -> rows.Condition:

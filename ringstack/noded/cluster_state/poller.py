@@ -25,8 +25,10 @@ class Poller:
         self._database = transactions.open_database(installation)
 
     async def read(self, transaction: Transaction[T]) -> T:
-        """Run a read transaction, or raise Unavailable."""
-        return await transactions.run(self._database, transaction, write=False, timeout_s=TIMEOUT_S)
+        """Run queries that need no common snapshot, or raise Unavailable."""
+        return await transactions.run(
+            self._database, transaction, write=False, timeout_s=TIMEOUT_S, snapshot=False
+        )
 
     async def write(self, transaction: Transaction[T]) -> T:
         """Run a write transaction, or raise Unavailable."""

@@ -48,17 +48,25 @@ def rejected_statement(error: sa.exc.DBAPIError) -> Unavailable:
 
 
 async def run(
-    database: Database, transaction: Transaction[T], *, write: bool, timeout_s: float = TIMEOUT_S
+    database: Database,
+    transaction: Transaction[T],
+    *,
+    write: bool,
+    timeout_s: float = TIMEOUT_S,
+    snapshot: bool = True,
 ) -> T:
     """Run a function in a read or write transaction, and return its result.
+
+    `Database.read` describes `snapshot`.
 
     Raises:
         Unavailable: The database failed or has no cluster state. The message states whether a
             write may have been committed.
     """
     is_committing = False
+    connecting = database.write() if write else database.read(snapshot=snapshot)
     try:
-        async with asyncio.timeout(timeout_s), database.write() if write else database.read() as db:
+        async with asyncio.timeout(timeout_s), connecting as db:
             result = await transaction(db, database.now_us(time.time_ns() // 1000))
             is_committing = write
     except sa.exc.DBAPIError as error:

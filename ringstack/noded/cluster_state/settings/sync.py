@@ -72,7 +72,7 @@ class DatabaseRows:
 
     async def read(self) -> dict[str, Entry]:
         """Return the rows, or raise Unavailable if a failover could still discard them."""
-        async with _time_limit(), self._database.read() as db:
+        async with _time_limit(), self._database.read(snapshot=False) as db:
             rows = await self._table.read(db)
         if rows != self._confirmed_rows:
             async with _time_limit(), self._database.write() as db:

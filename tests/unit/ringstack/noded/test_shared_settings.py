@@ -207,7 +207,7 @@ def test_a_change_without_the_database_is_pending_and_cannot_revert_a_newer_one(
     second.up({"shard_rows": 5})
     second.put(POLICY, ALLOW)
 
-    def fail() -> None:
+    def fail(**_options: bool) -> None:
         raise Unavailable("NoDatabase", "the database is unavailable")
 
     with monkeypatch.context() as outage:

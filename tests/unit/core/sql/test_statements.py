@@ -1,4 +1,4 @@
-"""The SQLite backend must give the same results as SQLAlchemy's engine, also from its cache."""
+"""Both backends must give the same results as SQLAlchemy's engine, also from its cache."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 import sqlalchemy as sa
 
 from core.sql import rows
-from tests.support.databases import open_database
+from tests.support.databases import ALL, open_database
 
 METADATA = sa.MetaData()
 ITEM = sa.Table(
@@ -38,6 +38,12 @@ STATEMENTS: dict[str, Callable[[int], Any]] = {
     "all columns": lambda n: sa.select(ITEM).where(C.size >= n),
     "lists": lambda n: sa.select(C.id).where(C.size.in_(range(n)), C.id.not_in(["i1"] * (n % 2))),
     "list used twice": lambda n: sa.select(C.size.in_(range(n))).where(C.size.in_(range(n + 1))),
+    "values around lists": lambda n: (
+        sa.select(C.size + n)
+        .where(C.size.in_(range(n + 9)), C.size > n, C.id.not_in(["i5"]))
+        .limit(n + 3)
+    ),
+    "numbers": lambda n: sa.select(sa.func.sum(C.size), sa.cast(sa.func.max(C.size + n), sa.Float)),
     "pairs": lambda n: sa.select(C.id).where(
         sa.tuple_(C.id, C.flag).in_([(f"i{k}", True) for k in range(n)])
     ),
@@ -54,19 +60,26 @@ STATEMENTS: dict[str, Callable[[int], Any]] = {
 }
 
 
+@pytest.fixture(params=ALL)
+def url(request: pytest.FixtureRequest) -> str:
+    return "" if request.param == "sqlite" else request.getfixturevalue("postgres").new_database()
+
+
 @pytest.mark.parametrize("name", STATEMENTS)
-def test_statement_gives_the_results_of_the_engine(tmp_path: Path, name: str) -> None:
+def test_statement_gives_the_results_of_the_engine(tmp_path: Path, url: str, name: str) -> None:
     numbers = (2, 0, 3, 1, 2)
-    engine = sa.create_engine("sqlite://")
-    with engine.begin() as connection:
+
+    def run_on_engine(connection: sa.Connection) -> list[Any]:
         METADATA.create_all(connection)
         connection.execute(sa.insert(ITEM), ITEMS)
-        expected = [list(map(tuple, connection.execute(STATEMENTS[name](n)))) for n in numbers]
-    engine.dispose()
+        results = [list(map(tuple, connection.execute(STATEMENTS[name](n)))) for n in numbers]
+        METADATA.drop_all(connection)
+        return results
 
     async def work() -> None:
-        database = open_database(tmp_path)
+        database = open_database(tmp_path, url)
         async with database.write() as db:
+            expected = await db.run_sync(run_on_engine)
             await db.run_sync(METADATA.create_all)
             await rows.insert_all(db, ITEM, ITEMS)
             actual = [(await db.execute(STATEMENTS[name](n))).all() for n in numbers]
@@ -76,11 +89,11 @@ def test_statement_gives_the_results_of_the_engine(tmp_path: Path, name: str) ->
     asyncio.run(work())
 
 
-def test_connection_cannot_be_used_after_its_transaction(tmp_path: Path) -> None:
+def test_connection_cannot_be_used_after_its_transaction(tmp_path: Path, url: str) -> None:
     """The statement would otherwise run in the next transaction on the pooled connection."""
 
     async def work() -> None:
-        database = open_database(tmp_path)
+        database = open_database(tmp_path, url)
         async with database.write() as db:
             await db.run_sync(METADATA.create_all)
         async with database.write():
@@ -91,9 +104,9 @@ def test_connection_cannot_be_used_after_its_transaction(tmp_path: Path) -> None
     asyncio.run(work())
 
 
-def test_failed_schema_change_is_rolled_back(tmp_path: Path) -> None:
+def test_failed_schema_change_is_rolled_back(tmp_path: Path, url: str) -> None:
     async def work() -> None:
-        database = open_database(tmp_path)
+        database = open_database(tmp_path, url)
         with pytest.raises(ZeroDivisionError):  # noqa: PT012
             async with database.alter() as db:
                 await db.run_sync(METADATA.create_all)

@@ -1,4 +1,4 @@
-"""Translation of SQLAlchemy statements to SQLite text and parameters, with a cache.
+"""Translation of SQLAlchemy statements to SQL text and parameters, with a cache.
 
 SQLAlchemy's engine spends several times as long on a statement as SQLite does, so this module uses
 only its compiler. It relies on two private attributes, `_generate_cache_key` and
@@ -22,12 +22,13 @@ from core.sql.connection import Parameters
 STATEMENTS_MAX = 1000
 EXPANSIONS_MAX = 16  # Texts cached for one statement, which differ in the lengths of IN lists.
 EXPANSION_CHARS_MAX = 8000
+NUMERIC_OID = 1700  # With this PostgreSQL type, a Float column converts any number to a float.
 # NaN could not be decoded again.
 JSON_OPTIONS: dict[str, Any] = {
     "json_serializer": partial(json.dumps, allow_nan=False),
     "json_deserializer": msgspec.json.decode,
 }
-DIALECT = SQLiteDialect_pysqlite(paramstyle="qmark", **JSON_OPTIONS)
+SQLITE = SQLiteDialect_pysqlite(paramstyle="qmark", **JSON_OPTIONS)
 
 Processor = Callable[[Any], Any]  # Converts a value to or from its stored form, such as JSON text.
 ResultProcessors = Sequence[tuple[int, Processor]]  # With the position of each column.
@@ -41,10 +42,10 @@ class Prepared(NamedTuple):
     processors: ResultProcessors = ()
 
 
-def _bind_processor(bind: sa.BindParameter[Any]) -> Processor | None:
+def _bind_processor(bind: sa.BindParameter[Any], dialect: sa.Dialect) -> Processor | None:
     if isinstance(bind.type, sa.TupleType):  # `sa.tuple_(a, b).in_(pairs)`, without JSON members.
         return tuple
-    return bind.type.dialect_impl(DIALECT).bind_processor(DIALECT)
+    return bind.type.dialect_impl(dialect).bind_processor(dialect)
 
 
 class _Compiled:
@@ -53,17 +54,23 @@ class _Compiled:
     def __init__(self, compiler: SQLCompiler) -> None:
         assert not compiler.literal_execute_params, "literal parameters are not supported"
         assert not compiler.prefetch, "column defaults in Python are not supported"
-        self._compiler = compiler
+        self._compiler, dialect = compiler, compiler.dialect
         self._binds = [
-            (name, bind.expanding, _bind_processor(bind))
+            (name, bind.expanding, _bind_processor(bind, dialect))
             for name in compiler.positiontup or ()
             for bind in [compiler.binds[name]]
         ]
+        if dialect.paramstyle == "numeric_dollar":  # The items of lists have the last numbers.
+            self._binds.sort(key=lambda bind: bind[1])
         self._texts: dict[tuple[int, ...], str] = {}
         self._processors = [
             (position, processor)
             for position, column in enumerate(compiler._result_columns)  # noqa: SLF001
-            if (processor := column.type.dialect_impl(DIALECT).result_processor(DIALECT, None))
+            if (
+                processor := column.type.dialect_impl(dialect).result_processor(
+                    dialect, NUMERIC_OID
+                )
+            )
         ]
 
     def bind(self, values: Parameters, embedded: Sequence[sa.BindParameter[Any]]) -> Prepared:
@@ -97,7 +104,9 @@ class _Compiled:
 _compiled: dict[object, _Compiled] = {}  # In order of last use.
 
 
-def prepare(statement: sa.Executable, value_sets: Sequence[Parameters]) -> Prepared:
+def prepare(
+    statement: sa.Executable, value_sets: Sequence[Parameters], dialect: sa.Dialect = SQLITE
+) -> Prepared:
     """Translate a statement that runs once for each of `value_sets`, which have the same keys.
 
     Raises:
@@ -106,10 +115,10 @@ def prepare(statement: sa.Executable, value_sets: Sequence[Parameters]) -> Prepa
     assert isinstance(statement, sa.ClauseElement)
     key = statement._generate_cache_key()  # noqa: SLF001
     names = tuple(sorted(value_sets[0]))
-    cache_key = key and (key.key, names)
+    cache_key = key and (key.key, names, dialect.name)
     compiled = _compiled.pop(cache_key, None)
     if compiled is None:
-        compiler = DIALECT.statement_compiler(DIALECT, statement, key, list(names))
+        compiler = dialect.statement_compiler(dialect, statement, key, list(names))
         compiled = _Compiled(compiler)
     if key is not None:
         _compiled[cache_key] = compiled
