@@ -173,7 +173,9 @@ class PostgresConnection(Connection):
 
         self.limit_s, self._progress_s = COMMIT_S, self._loop.time()
         self._driver.add_log_listener(on_message)
-        committing = asyncio.create_task(self.control(f"COMMIT;{Mode.WRITE.value}"))
+        # In an aborted transaction, COMMIT would roll back without an error, but SELECT fails.
+        check = "SELECT 1;" if self._session.has_failed else ""
+        committing = asyncio.create_task(self.control(f"{check}COMMIT;{Mode.WRITE.value}"))
         try:
             await asyncio.shield(committing)
         except asyncio.CancelledError:
@@ -187,11 +189,11 @@ class PostgresConnection(Connection):
         self._has_committed = True
 
     async def release(self) -> None:
-        """Return the session to the pool. Only a write waits for its rollback, and its lock."""
+        """Return the session to the pool. A write or a lost session waits for its rollback."""
         session, rollback = self._session, None
         self._is_released = True
         self._watchdog.cancel()
-        has_begun = session.mode is not Mode.AUTOCOMMIT
+        has_begun = session.mode is not Mode.AUTOCOMMIT or session.has_failed
         if self._is_lost() or (
             not self._has_committed and (has_begun or self._driver.is_in_transaction())
         ):

@@ -21,6 +21,8 @@ from core.sql.connection import Result
 from core.sql.statements import Prepared, convert_rows
 
 RESPONSE_S = 5.0  # Limit for connecting, and for a statement that does no work.
+ROLLBACK_WAIT_S = 1.0  # After this wait for a rollback, a transaction uses another session.
+CANCEL_S = 2.0  # Limit for the rollback of an interrupted session.
 CHAINED_S = 3.0  # An unused transaction ends well before `idle_in_transaction_session_timeout`.
 BATCH_ROWS = 200  # Rows decoded before other tasks may run.
 CACHED_STATEMENTS = 256
@@ -53,6 +55,8 @@ class Session:
         self.statements: dict[str, tuple[Any, tuple[str, ...]]] = {}  # In order of last use.
         # After a cancellation, the driver's cancel request could reach a later statement.
         self.is_interrupted = False
+        # A statement that fails in the client leaves its implicit transaction open, with its locks.
+        self.has_failed = False
         self.rollback: asyncio.Task[None] | None = None  # Set while it runs in the background.
         self.expires_s = 0.0
         self.expiry: asyncio.TimerHandle | None = None
@@ -64,7 +68,7 @@ class Session:
 
     async def begin(self, mode: Mode) -> None:
         """Begin a transaction, unless a chained one has this mode."""
-        self.last_use = mode
+        self.last_use, self.has_failed = mode, False
         if mode is not self.mode:
             rollback = "" if self.mode is Mode.AUTOCOMMIT else "ROLLBACK;"
             self.mode = mode
@@ -105,6 +109,7 @@ class Session:
             self.is_interrupted = True
             raise
         except DRIVER_ERRORS as error:
+            self.has_failed = True
             if isinstance(error, asyncpg.InvalidCachedStatementError | asyncpg.InternalServerError):
                 self.pool.clear_statements()  # Another process has changed the schema.
             cause = self.sqlalchemy.dialect.loaded_dbapi.Error(error.args[0], error)
@@ -124,7 +129,7 @@ class Session:
         is_reusable = False
         try:
             with contextlib.suppress(sa.exc.DBAPIError, OSError):
-                async with asyncio.timeout(RESPONSE_S):
+                async with asyncio.timeout(CANCEL_S if self.is_interrupted else RESPONSE_S):
                     if previous is not None:
                         await previous
                     await self.control(sql)
@@ -159,8 +164,10 @@ class Pool:
                 session.start_rollback(chain=False)
             if session.rollback is not None:
                 try:
-                    async with asyncio.timeout_at(now_s + RESPONSE_S):
+                    async with asyncio.timeout_at(now_s + ROLLBACK_WAIT_S):
                         await asyncio.wait([session.rollback])
+                except TimeoutError:
+                    session.driver.terminate()
                 except BaseException:
                     self.release(session)
                     raise

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import signal
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -11,7 +13,7 @@ import asyncpg
 import pytest
 import sqlalchemy as sa
 
-from core.errors import NotFound
+from core.errors import NotFound, Unavailable
 from core.sql import postgresql, postgresql_pool
 from core.sql.database import Database
 from tests.support.servers.postgres import PostgresServer
@@ -25,6 +27,7 @@ OTHER_SESSIONS = "pg_stat_activity WHERE datname = current_database() AND pid <>
 def without_timers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(postgresql, "CLOCK_MAX_AGE_S", 3600)
     monkeypatch.setattr(postgresql_pool, "CHAINED_S", 3600)
+    monkeypatch.setattr(postgresql_pool, "ROLLBACK_WAIT_S", 3600)
 
 
 def run(server: PostgresServer, scenario: Callable[[Database, Database], Awaitable[None]]) -> None:
@@ -60,6 +63,12 @@ async def write(database: Database, sql: str = INSERT) -> None:
 async def fail_read(database: Database) -> None:
     with pytest.raises(sa.exc.DBAPIError):
         await read(database, "SELECT 1 / 0")
+
+
+async def fail_poll(database: Database) -> None:
+    with pytest.raises(sa.exc.DBAPIError):
+        async with database.read(snapshot=False) as db:
+            await db.exec_driver_sql(f"{COUNT} WHERE number > $1", (2**40,))
 
 
 async def fail_write(database: Database) -> None:
@@ -104,7 +113,9 @@ def test_round_trips_of_a_repeated_transaction(
     run(postgres, scenario)
 
 
-@pytest.mark.parametrize("previous", [poll, read, write, fail_read, fail_write, cancel_write])
+@pytest.mark.parametrize(
+    "previous", [poll, read, write, fail_read, fail_poll, fail_write, cancel_write]
+)
 def test_read_has_one_new_snapshot_after_any_transaction(
     postgres: PostgresServer, previous: Any
 ) -> None:
@@ -140,5 +151,37 @@ def test_statement_is_prepared_again_after_a_schema_change(postgres: PostgresSer
         with contextlib.suppress(sa.exc.DBAPIError):
             await read(database, "SELECT number FROM numbers")
         assert await read(database, "SELECT number FROM numbers") == "1"
+
+    run(postgres, scenario)
+
+
+def test_aborted_transaction_is_not_acknowledged(postgres: PostgresServer) -> None:
+    async def swallow_error(database: Database) -> None:
+        async with database.write() as db:
+            await db.exec_driver_sql(INSERT)
+            with contextlib.suppress(sa.exc.DBAPIError):
+                await db.exec_driver_sql("SELECT 1 / 0")
+
+    async def scenario(database: Database, _: Database) -> None:
+        with pytest.raises(Unavailable):
+            await swallow_error(database)
+        await write(database)
+        assert await read(database) == 1
+
+    run(postgres, scenario)
+
+
+def test_silent_session_does_not_fail_the_next_read(
+    postgres: PostgresServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scenario(database: Database, _: Database) -> None:
+        monkeypatch.setattr(postgresql_pool, "ROLLBACK_WAIT_S", 0)
+        async with database.read() as db:
+            pid = (await db.exec_driver_sql("SELECT pg_backend_pid()")).scalar()
+            os.kill(pid, signal.SIGSTOP)
+        try:
+            assert await read(database) == 0
+        finally:
+            os.kill(pid, signal.SIGCONT)
 
     run(postgres, scenario)
