@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 
 from core.errors import Corrupt
@@ -91,6 +92,11 @@ class SplitCalls:
             if selected and total_bytes > READ_BYTES:
                 break
             selected.append((name, row))
+            if row is not None and row.inline_bytes:  # The disk then serves all reads together.
+                with contextlib.suppress(OSError, Corrupt):  # The following read detects any error.
+                    device.log.will_read(
+                        row.position.segment, row.body_offset, row.total_body_bytes
+                    )
         fence = range_fence_of(device, message.range_id)
         self._spawn(_send_records(device, connection, call, message.range_id, selected, fence))
 

@@ -176,6 +176,14 @@ class ObjectRecords:
             register = register_of(handle, where)
             if self.monitor is not None and where.space == OBJECTS:
                 self.monitor.count_write(where, register.range_id)
+                if handle.record.split is not None:
+                    async with self.monitor.write_slot(handle, register.range_id):
+                        return await write(handle, register, attempt)
+            return await write(handle, register, attempt)
+
+        async def write(
+            handle: ContainerHandle, register: Register, attempt: Attempt
+        ) -> MutationResult:
             versioning = versioning_of(handle, where)
             if isinstance(decide, VersionedMutation):
                 decide.set_container(versioning, handle.record.attributes, self._long_version_bytes)

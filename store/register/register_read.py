@@ -35,6 +35,7 @@ class RegisterReader(ABC):
         self._cluster = cluster
         self.cache = cache
         self.batches = None if cache is None else BatchedReads(cluster, cache)
+        self._write_backs: dict[Register, asyncio.Event] = {}  # Each is set when its round ends.
         self._rotation = 0
 
     @abstractmethod
@@ -88,7 +89,11 @@ class RegisterReader(ABC):
                     if self.cache is not None and sample is not None:
                         self.cache.put(sample, value.holders, stored, written=False)
                     return stored
-                return await self._write_back(register, inline=inline)
+                running = self._write_backs.get(register)
+                if running is None or loop.time() - start > ROUND_TIMEOUT_S:
+                    return await self._settle(register, inline=inline)
+                await running.wait()
+                continue
             waited = loop.time() - start
             give_up = value.lost and (
                 waited > NO_MAJORITY_S or self._majority_unreachable(register)
@@ -97,6 +102,21 @@ class RegisterReader(ABC):
                 raise Unavailable("NoMajority", "no majority of the index replicas is responding")
             await self._back_off(tries)
             tries += 1
+
+    async def _settle(self, register: Register, *, inline: bool) -> StoredRecord:
+        """Write a record back. In a process that serves clients, other readers wait and read again.
+
+        Write-backs of one register run one at a time. Hundreds of requests read the record of a
+        busy bucket, and a write-back for each of them would outlast their deadline.
+        """
+        finished = asyncio.Event()
+        if self.cache is not None:
+            self._write_backs[register] = finished
+        try:
+            return await self._write_back(register, inline=inline)
+        finally:
+            self._write_backs.pop(register, None)
+            finished.set()
 
     def _sample(self, register: Register, replicas: Replicas) -> Sample | None:
         """Sample the change counters, which must happen before the round's first message."""

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import weakref
+from contextlib import AbstractAsyncContextManager, nullcontext
 
 from core.errors import RingstackError
 from store import shards
@@ -21,6 +23,7 @@ from store.split.splitter import Splitter
 log = logging.getLogger("ringstack.split")
 
 WRITES_PER_CHECK = 64
+WRITES_DURING_SPLIT = 16  # Concurrent writes of one process to a range that is being copied.
 RANGES_MAX = 50_000  # Tracked ranges.
 SPLITS_MAX = 2  # Concurrent splits per process, which bounds their memory.
 RETRIES_PER_LEASE = 24  # A range that could not be split is left alone for this part of a lease.
@@ -41,6 +44,19 @@ class ShardMonitor:
         self._retry_s: dict[bytes, float] = {}  # Monotonic time of the next attempt to split.
         self._checks: dict[bytes, asyncio.Task[None]] = {}
         self._splitting: set[tuple[str, str]] = set()
+        self._write_slots = weakref.WeakValueDictionary[bytes, asyncio.Semaphore]()
+
+    def write_slot(
+        self, handle: ContainerHandle, range_id: bytes
+    ) -> AbstractAsyncContextManager[None]:
+        """Return the context in which to write to a range.
+
+        A split finishes only if its copy outpaces the writes, so their concurrency is limited.
+        """
+        split = shards.pending_split(handle.record)
+        if split is None or split.parent != range_id:
+            return nullcontext()
+        return self._write_slots.setdefault(range_id, asyncio.Semaphore(WRITES_DURING_SPLIT))
 
     def may_inline(self, handle: ContainerHandle, where: ObjectName) -> bool:
         """Return True if a small body may be stored in the register of `where`."""

@@ -13,8 +13,11 @@ from objectd import read_wire, wire
 from objectd.log.writer import Log
 from objectd.rpc import register_replies
 from store.cluster_store import ClusterStore
+from store.envelope import EMPTY
 from store.record import Draft, ObjectName
+from store.register import register_read
 from store.register.record_cache import RecordCache
+from store.register.register_types import accept_head, body_of
 from store.register.registers import Registers
 from tests.support.local_cluster import LocalCluster
 from tests.unit.store.register.test_record_cache import RECORD, REGISTER, attached, calls
@@ -126,5 +129,20 @@ def test_bodies_come_from_the_local_replica(on_node) -> None:
                 pieces = [bytes(piece) async for piece in local.store.read(stored, start)]
                 assert b"".join(pieces) == body[start:]
             assert calls(local, wire.GET_BLOB)[1:] == [0, 0]
+
+    on_node(scenario)
+
+
+def test_concurrent_readers_share_a_write_back(on_node, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(local: LocalCluster, registers: Registers) -> None:
+        monkeypatch.setattr(register_read, "ROUND_TIMEOUT_S", 60.0)
+        config = local.cluster.index_replicas(REGISTER.range_id).config
+        ballot, new = local.cluster.clock.ballot(0, config), RECORD._replace(inline=b"minority")
+        body = body_of(EMPTY, ballot, new)
+        head = accept_head(REGISTER, 0, ballot, new=new, body=body)
+        await local.cluster.placement.targets[0].link.request(wire.ACCEPT, 0, head, body)
+        results = await asyncio.gather(*(registers.read(REGISTER) for _ in range(50)))
+        assert len({stored.inline for stored in results}) == 1
+        assert 0 < max(calls(local, wire.PREPARE)) < 10
 
     on_node(scenario)
