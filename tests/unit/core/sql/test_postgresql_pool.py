@@ -13,7 +13,7 @@ import asyncpg
 import pytest
 import sqlalchemy as sa
 
-from core.errors import NotFound, Unavailable
+from core.errors import NotFound
 from core.sql import postgresql, postgresql_pool
 from core.sql.database import Database
 from tests.support.servers.postgres import PostgresServer
@@ -163,7 +163,7 @@ def test_aborted_transaction_is_not_acknowledged(postgres: PostgresServer) -> No
                 await db.exec_driver_sql("SELECT 1 / 0")
 
     async def scenario(database: Database, _: Database) -> None:
-        with pytest.raises(Unavailable):
+        with pytest.raises(sa.exc.DBAPIError, match="aborted"):
             await swallow_error(database)
         await write(database)
         assert await read(database) == 1
