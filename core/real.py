@@ -256,7 +256,9 @@ class RealFile:
         return max(0, min(length, self._size - offset))
 
     async def read(self, offset: int, length: int) -> bytes:
-        """Read in a thread of the reader pool."""
+        """Read in a thread of the reader pool, unless a short range is in the page cache."""
+        if length <= SMALL_BYTES and (data := self.read_cached(offset, length)) is not None:
+            return data
         return await self._in_pool(lambda: self.read_now(offset, length))
 
     async def _in_pool(self, operation: Callable[[], T]) -> T:

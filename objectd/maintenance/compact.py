@@ -52,6 +52,11 @@ LOW_CHECK_S = 5.0  # Check interval on a nearly full disk.
 RATE_BYTES_S = 64 * MIB
 BATCH_RECORDS = 128  # Records copied per batch, so that they share one sync.
 BATCH_BYTES = 4 * MIB
+# Pause after a full batch, as a multiple of its duration. Small records cost more CPU time than
+# their size suggests, and the device's clients wait for the same event loop.
+PAUSE_FACTOR = 4
+BACKLOG_BYTES_MAX = 2048 * MIB  # There are no pauses if dead bytes exceed live bytes by this much.
+PACED_S_MAX = 600.0  # Pauses end after this time, because other maintenance is waiting.
 STAGE_BYTES = 4  # Size of the stage in a FENCE record.
 # Copied state records count as live for this long. Otherwise they would be copied endlessly.
 CARRIED_S = 3600.0
@@ -118,8 +123,13 @@ def candidate_of(device: Device, number: int) -> Candidate:
     )
 
 
-async def compact_once(device: Device, *, ratio_max: float = LIVE_RATIO_MAX) -> int | None:
-    """Compact one segment and return its number, or None if there was no work."""
+async def compact_once(
+    device: Device, *, ratio_max: float = LIVE_RATIO_MAX, paced: bool = False
+) -> int | None:
+    """Compact one segment and return its number, or None if there was no work.
+
+    With `paced`, compaction leaves most of the time to clients, unless space is needed urgently.
+    """
     if device.log.failed is None and _is_low_on_space(device):
         await _seal_dead_segment(device)
         await _release_dead_blobs(device)
@@ -140,7 +150,7 @@ async def compact_once(device: Device, *, ratio_max: float = LIVE_RATIO_MAX) -> 
         if segment in device.damage.broken_segments:
             await salvage_segment(device, segment)
         else:
-            await compact_segment(device, segment)
+            await compact_segment(device, segment, paced=paced and not _is_far_behind(device))
     except Corrupt as error:
         if error.code == BAD_ROW:
             device.on_index_corrupt(error)
@@ -181,7 +191,12 @@ async def _release_dead_blobs(device: Device) -> None:
             log.info("%s: failed to release dead blobs: %s", device.identity.name, error.message)
 
 
-async def compact_segment(device: Device, segment: int) -> None:
+def _is_far_behind(device: Device) -> bool:
+    status = device.status()
+    return status.log_bytes - 2 * status.live_bytes > BACKLOG_BYTES_MAX
+
+
+async def compact_segment(device: Device, segment: int, *, paced: bool = False) -> None:
     """Copy the live records out of a sealed segment and remove it.
 
     Raises:
@@ -191,7 +206,7 @@ async def compact_segment(device: Device, segment: int) -> None:
     # Otherwise, records that the index has not committed would also need copying.
     device.commit_index()
     scan = device.log.scan(segment)
-    copied = 0
+    copied, began_s = 0, _now_s()
     while batch := await device.env.offload(lambda: _next_batch(scan)):
         live_records = [scanned for scanned in batch if is_needed(device, scanned)]
         results = await asyncio.gather(
@@ -202,7 +217,11 @@ async def compact_segment(device: Device, segment: int) -> None:
                 raise result
         size = sum(scanned.position.length for scanned in live_records)
         copied += size
-        await asyncio.sleep(size / RATE_BYTES_S)
+        pause_s = size / RATE_BYTES_S
+        if paced and len(batch) == BATCH_RECORDS and not _is_low_on_space(device):
+            pause_s = max(pause_s, min(PAUSE_FACTOR * (_now_s() - began_s), LOW_CHECK_S))
+        await asyncio.sleep(pause_s)
+        began_s = _now_s()
     await _remove_segment(device, segment)
     log.info("segment %d compacted, %d live bytes copied", segment, copied)
 
@@ -456,7 +475,7 @@ def _with_current_stamp(
     return scanned._replace(header=header, head=packed), prefix + body
 
 
-async def run_maintenance(device: Device) -> None:
+async def run_maintenance(device: Device, *, paced: bool = False) -> None:
     """Run all pending maintenance on a device, unless it has failed.
 
     Raises:
@@ -465,7 +484,8 @@ async def run_maintenance(device: Device) -> None:
     if device.log.failed is not None:
         return
     device.reserved_bytes = await device.env.offload(device.disk.reserve_space)
-    while await compact_once(device) is not None:
+    until_s = _now_s() + PACED_S_MAX
+    while await compact_once(device, paced=paced and _now_s() < until_s) is not None:
         pass
     await hint_files.write_missing(device)
     await device.env.offload(device.write_segment_list)
@@ -478,7 +498,7 @@ async def run_forever(devices: Sequence[Device]) -> None:
         await asyncio.sleep(LOW_CHECK_S if low else CHECK_S)
         for device in devices:
             try:
-                await run_maintenance(device)
+                await run_maintenance(device, paced=not low)
             except OSError as error:
                 log.error("compaction of %s stopped: %s", device.identity.name, error)
             except Exception:  # The other devices still need compaction.

@@ -315,3 +315,25 @@ def test_segment_still_in_use_is_never_removed() -> None:
         assert 1 in node.device.log.segments
 
     on_node(scenario)
+
+
+@pytest.mark.parametrize("is_far_behind", [False, True])
+def test_compaction_of_small_records_pauses_unless_it_is_far_behind(
+    monkeypatch: pytest.MonkeyPatch, is_far_behind: bool
+) -> None:
+    monkeypatch.setattr(compact, "PAUSE_FACTOR", 1e9)
+    if is_far_behind:
+        monkeypatch.setattr(compact, "BACKLOG_BYTES_MAX", 0)
+
+    async def scenario(node: Node) -> None:
+        for number in range(compact.BATCH_RECORDS):
+            await node.accept(b"%d" % number, ballot(5), body_parts(number))
+        await node.put_blob(b"d" * 16, BIG + BIG)
+        await seal(node)
+        await drop(node, b"d" * 16)
+        compacting = asyncio.ensure_future(compact.compact_once(node.device, paced=True))
+        await asyncio.wait([compacting], timeout=compact.LOW_CHECK_S)
+        assert compacting.done() == is_far_behind
+        assert await compacting == 1
+
+    on_node(scenario)
