@@ -54,6 +54,7 @@ from bench.workloads import (
     StreamWorkload,
     Workload,
 )
+from core.limits import SHARD_ROWS
 from ringstack.object_client.connection import Failed, Response
 
 SIZES = {"4k": 4 * KIB, "64k": 64 * KIB, "1m": MIB}
@@ -67,7 +68,8 @@ IDLE_INTERVAL_S = 0.05
 IDLE_CPU_S = 0.015  # One clock tick per interval still counts as idle.
 IDLE_TIMEOUT_S = 0.5
 FILL_BATCH = 2500
-SETTLE_INTERVAL_S, SETTLE_TIMEOUT_S, SETTLED_CORES = 2.0, 60.0, 0.15
+SETTLE_INTERVAL_S, SETTLE_TIMEOUT_S, SETTLED_CORES = 2.0, 600.0, 0.15
+SETTLED_S = 60.0  # After a split. Devices look for segments to compact twice in this time.
 
 Announce = Callable[[str], None]
 W = TypeVar("W", bound=FilledWorkload)
@@ -234,7 +236,8 @@ class ObjectBench:
                         rates.append(f"{target.name} {stop / workload.fill_seconds:.0f}/s")
                 self._announce(f"filled {(turn + 1) / turns:.0%}: {', '.join(rates)}")
         self._announce("waiting for background work")
-        cores = await wait_until_settled(list(sizes))
+        has_split = max(sizes.values()) >= SHARD_ROWS
+        cores = await wait_until_settled(list(sizes), SETTLED_S if has_split else SETTLE_INTERVAL_S)
         self.fills += [
             Fill(target.name, sizes[target], each.fill_seconds, dict(each.retries), cores[target])
             for target, each in workloads.items()
@@ -323,14 +326,14 @@ async def wait_until_idle(target: Target) -> None:
             return
 
 
-async def wait_until_settled(targets: Sequence[Target]) -> dict[Target, float]:
-    """Wait for background work, such as splits, and return the cores that each target uses."""
+async def wait_until_settled(targets: Sequence[Target], interval_s: float) -> dict[Target, float]:
+    """Wait for `interval_s` without background work, and return the cores that each target uses."""
     await asyncio.to_thread(os.sync)
     deadline = time.monotonic() + SETTLE_TIMEOUT_S
     while True:
         before_s = {target: target.cpu_seconds() for target in targets}
-        await asyncio.sleep(SETTLE_INTERVAL_S)
-        cores = {t: (t.cpu_seconds() - before_s[t]) / SETTLE_INTERVAL_S for t in targets}
+        await asyncio.sleep(interval_s)
+        cores = {t: (t.cpu_seconds() - before_s[t]) / interval_s for t in targets}
         if max(cores.values()) < SETTLED_CORES or time.monotonic() > deadline:
             return cores
 

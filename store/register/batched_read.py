@@ -75,8 +75,8 @@ class BatchedReads:
     def _voters(self, replicas: Replicas, watched: Sequence[int]) -> list[int]:
         """Return the positions that complete a majority together with `watched`, nearest first.
 
-        A process always asks the same replicas of a range, so that its reads share messages. It
-        asks the replica after its own, which spreads the load over the nodes.
+        The choice is fixed for each range, so that reads share messages. Each node's first remote
+        voter is the replica after its own, which spreads the load over the nodes.
         """
         targets, majority, _ = replicas
         now_s, is_local = asyncio.get_running_loop().time(), self._cache.is_local
