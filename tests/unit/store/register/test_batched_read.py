@@ -20,7 +20,7 @@ from store.register.record_cache import RecordCache
 from store.register.register_types import accept_head, body_of
 from store.register.registers import Registers
 from tests.support.local_cluster import LocalCluster
-from tests.unit.store.register.test_record_cache import RECORD, REGISTER, attached, calls
+from tests.unit.store.register.cached_client import RECORD, REGISTER, attached, calls
 
 pytestmark = pytest.mark.usefixtures("patient_reads")
 

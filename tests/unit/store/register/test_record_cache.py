@@ -17,14 +17,12 @@ from objectd import wire
 from store.cluster_store import ClusterStore
 from store.record import Draft, ObjectName
 from store.register.record_cache import RecordCache
-from store.register.register_types import NewRecord, Register
-from store.register.registers import Registers
+from store.register.register_types import NewRecord
 from tests.support.local_cluster import LocalCluster
+from tests.unit.store.register.cached_client import RECORD, REGISTER, attached, calls
 
 pytestmark = pytest.mark.usefixtures("patient_reads")
 
-REGISTER = Register(b"r" * 16, b"name", 0)
-RECORD = NewRecord(b"\xa1r", b"\xa1s", b"inline", wire.LIVE, 6, 99)
 PIDFD_OPEN = 434  # Some builds of Python lack `os.pidfd_open`.
 PROCESS_MRELEASE = 448  # The number of the system call.
 OWNER = """
@@ -35,19 +33,6 @@ table.increment(9)
 print(table.handle, table.owner, flush=True)
 sys.stdin.read()
 """
-
-
-def calls(local: LocalCluster, operation: int) -> list[int]:
-    return [server.calls.get(operation, 0) for server in local.servers.values()]
-
-
-async def attached(local: LocalCluster, bytes_max: int = 1 << 20) -> Registers:
-    """Return a client that has received the tables of all three devices."""
-    registers = Registers(local.cluster, RecordCache(local.cluster, bytes_max))
-    await registers.read(REGISTER._replace(name=b"other"))
-    for target in local.cluster.targets:  # Replies arrive in order.
-        await target.link.request(wire.STATUS, 0, b"")
-    return registers
 
 
 @pytest.mark.parametrize("is_reaped", [False, True])
