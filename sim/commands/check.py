@@ -117,8 +117,6 @@ def linear(
     options = LinearizabilityOptions(clients, seconds, keys, nemesis, seed)
     if PARTITION in nemesis and not nodes:
         raise click.UsageError("a network partition requires several nodes: use --nodes 3")
-    if RING in nemesis and nodes:
-        raise click.UsageError("ring changes require one machine: use `check rebalance` for nodes")
     if SPLIT in nemesis and nodes:
         raise click.UsageError("bucket splits require one machine: omit --nodes")
     with tempfile.TemporaryDirectory(prefix="ringstack-check-") as directory:
