@@ -28,7 +28,7 @@ Scenario = Callable[[LocalCluster, Registers], Awaitable[None]]
 
 
 async def settle(local: LocalCluster) -> None:
-    """Wait until all replicas have stored what was sent to them, and reset their call counts."""
+    """Wait until all replicas have finished their pending writes, and reset their call counts."""
     for target in local.cluster.targets:
         for link in (target.link, target.bulk):
             await link.request(wire.STATUS, 0, b"")
@@ -75,7 +75,7 @@ def test_record_is_fetched_locally_once_and_concurrent_reads_share_a_confirmatio
 
 
 @pytest.mark.parametrize("obstacle", ["corrupt", "large", "slow disk", "older release"])
-def test_full_round_serves_what_a_batch_cannot(
+def test_failed_batch_falls_back_to_a_full_round(
     on_node, monkeypatch: pytest.MonkeyPatch, obstacle: str
 ) -> None:
     async def scenario(local: LocalCluster, registers: Registers) -> None:
