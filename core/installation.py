@@ -113,6 +113,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Encrypt objects even in containers that do not request it.
     encrypt_objects: bool = False
     storage_classes: dict[str, str] = {}  # Maps S3 storage classes to storage policies.
+    replication_allow: tuple[str, ...] = ()
     backup: BackupSettings = BackupSettings()
     metrics: MetricsSettings = MetricsSettings()
     log: LogSettings = LogSettings()

@@ -168,12 +168,12 @@ class ArchivingStore(StoreLayer):
         return await self._replace(where, compose, check)
 
     async def delete_object(
-        self, where: ObjectName, *, check: Check | None = None
+        self, where: ObjectName, *, check: Check | None = None, marker: Draft | None = None
     ) -> ObjectRecord | None:
         """Delete an object according to the container's archive mode."""
         archive = await self._archive_for(where, check)
         if archive is None:
-            return await self._store.delete_object(where, check=check)
+            return await self._store.delete_object(where, check=check, marker=marker)
         for _ in range(TRIES_MAX):
             try:
                 if archive.mode == HISTORY:

@@ -11,6 +11,7 @@ import argparse
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from ipaddress import ip_network
 from pathlib import Path
 from urllib.parse import quote, urlsplit
 
@@ -31,6 +32,7 @@ from core.observability.metric_catalog import (
     RECORD_CACHE_SIZE,
 )
 from core.observability.metrics import Metrics
+from core.outside_effects import OutsideEffects
 from core.real import RealEnv
 from core.rpc.queue_client import QueueClient
 from core.rpc.service_client import ServiceLink
@@ -44,6 +46,7 @@ from proxy.notification.rules import SHARED_FORMAT
 from proxy.notification.selection import CONSUMER, record_events
 from proxy.queue_routing import start_daemon_when_needed
 from proxy.quota import Quotas
+from proxy.replication.replicator import Replicator, Settings
 from proxy.router import Router
 from proxy.s3 import storage_class
 from proxy.s3.app import Interceptor, S3Api
@@ -84,6 +87,7 @@ async def serve(data: Path, number: int, interceptor: Interceptor | None = None)
             RECORD_CACHE_HITS.sample(cache.hits),
             RECORD_CACHE_SIZE.sample(cache.size_bytes),
             BUCKET_EVENTS_DROPPED.sample(changes.backlogs.dropped),
+            *replicator.samples(with_backlogs=number == 0),
             *(
                 backlog_samples(changes.statuses, changes.unforwarded_us, env.wall_us())
                 if number == 0
@@ -101,11 +105,18 @@ async def serve(data: Path, number: int, interceptor: Interceptor | None = None)
     record_events(changes)
     changes.receivers[CONSUMER] = notifier
     api = ServiceLink.to_api(env, installation)
+    top = layers.compose(
+        store, env, masters, BucketEncryption() if config.encrypt_objects else None
+    )
+    authenticator = RpcAuthenticator(identity, cluster.is_format_active)
+    allow = tuple(map(ip_network, config.replication_allow))
+    settings = Settings(allow, config.storage_classes, OutsideEffects.of(installation, config))
+    replicator: Replicator = Replicator(env, top, changes, masters, authenticator, settings)
     router = create_router(
         env,
-        layers.compose(store, env, masters, BucketEncryption() if config.encrypt_objects else None),
+        top,
         config,
-        RpcAuthenticator(identity, cluster.is_format_active),
+        authenticator,
         metrics,
         access,
         health_problem=lambda: node_health.health_problem(
@@ -114,6 +125,7 @@ async def serve(data: Path, number: int, interceptor: Interceptor | None = None)
         cached=None if interceptor else store.cached,
         interceptor=interceptor,
         notifier=notifier,
+        replicator=replicator,
         relay=IamRelay(api),
         queues=queues,
     )
@@ -173,6 +185,7 @@ def create_router(  # noqa: PLR0913
     health_problem: Callable[[], str] = str,
     cached: CachedReads | None = None,
     notifier: Notifier | None = None,
+    replicator: Replicator | None = None,
     relay: IamRelay | None = None,
     queues: QueueClient | None = None,
     interceptor: Interceptor | None = None,
@@ -193,6 +206,8 @@ def create_router(  # noqa: PLR0913
         classes=storage_class.validate_mapping(config.storage_classes, store.policies),
         quotas=quotas,
         notifier=notifier,
+        replicator=replicator,
+        is_format_active=authenticator.is_format_active,
         interceptor=interceptor,
     )
     keys = authenticator.cached_access_key

@@ -419,10 +419,10 @@ class ClusterStore:
         await self.records.writes.discard(account, container, objects, space)
 
     async def delete_object(
-        self, where: ObjectName, *, check: Check | None = None
+        self, where: ObjectName, *, check: Check | None = None, marker: Draft | None = None
     ) -> ObjectRecord | None:
         names.check_names(where.account, where.container, where.name)
-        decide = DeleteMutation(self._env, check)
+        decide = DeleteMutation(self._env, check, marker)
         outcome = await self.records.supersede(where, decide)
         self.reaper.retire_replaced(outcome, decide.new_record, decide.pages.known)
         if decide.new_record is None and decide.deleted is None:

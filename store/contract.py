@@ -406,11 +406,12 @@ class Store(Protocol):
         ...
 
     async def delete_object(
-        self, where: ObjectName, *, check: Check | None = None
+        self, where: ObjectName, *, check: Check | None = None, marker: Draft | None = None
     ) -> ObjectRecord | None:
         """Delete an object, or with versioning, add a delete marker and return it.
 
-        The marker is created even if there is no object.
+        The marker is created even if there is no object. It gets the `attributes` and the
+        `original` of `marker`.
 
         Raises:
             NotFound: The code is NoSuchContainer or NoSuchObject.

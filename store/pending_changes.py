@@ -5,7 +5,7 @@ A write and its changes are one value of the register, so either both take effec
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -53,6 +53,12 @@ def change_of(kind: Kind, record: ObjectRecord | None) -> ObjectChange:
     """Return the change that stores `record`, or with None removes an unversioned object."""
     is_versioned = record is not None and record.versions is not None
     return ObjectChange(kind, record, record.version_id if record and is_versioned else None)
+
+
+class Labelled:
+    """A mutation that passes each new version through `label`, so that a consumer can mark it."""
+
+    label: Callable[[ObjectRecord], ObjectRecord] | None = None
 
 
 class Selection(NamedTuple):

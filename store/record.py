@@ -446,10 +446,26 @@ class BodyDigest(NamedTuple):
     md5: str
 
 
+class Original(NamedTuple):
+    """The identity that an imported version had in its source.
+
+    Attributes:
+        nonce: The part of the version ID that is otherwise random, or b"" for the null version.
+            In a container that has ever been versioned, it overrides the versioning state.
+        predecessor: The ID and ETag of the key's newest version or marker, or None if there must
+            be none. The write is rejected otherwise, so a repeated request adds no second version.
+    """
+
+    modified_us: int
+    nonce: bytes
+    predecessor: tuple[bytes, str] | None
+
+
 class Draft(NamedTuple):
     """The fields that an API supplies for a new object.
 
     `size` and `etag` override the values computed from the body. See `ObjectRecord` for `part_of`.
+    A version with an `original` gets no default retention.
     """
 
     content_type: str
@@ -459,3 +475,4 @@ class Draft(NamedTuple):
     size: int | None = None
     parts: tuple[PartMark, ...] = ()
     part_of: ObjectName | None = None
+    original: Original | None = None

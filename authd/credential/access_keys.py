@@ -166,7 +166,8 @@ async def _lookup_access_key(service: Service, access: str) -> KeyReply | None:
             if identity is None:
                 return None
             identity = msgspec.structs.replace(identity, access_key=access)
-            policy_sets = (await policies.get_documents(db, user),)
+            limit = ((key["session_policy"],),) if key["session_policy"] else ()
+            policy_sets = (await policies.get_documents(db, user), *limit)
             return KeyReply(key["secret"], identity, policies=policy_sets, account_number=number)
     signer = await get_signer(service, access)
     return None if signer is None else KeyReply(*signer, account_number=number)

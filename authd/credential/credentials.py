@@ -61,6 +61,7 @@ class Ec2Key(TypedDict):
     trust_id: str | None
     application_credential_id: str | None
     status: str | None
+    session_policy: str  # Limits the key of an IAM user, as it would limit a session.
 
 
 def ec2_id(access: str) -> str:
@@ -134,6 +135,7 @@ async def get_ec2(db: Connection, vault: Vault, access: str) -> Ec2Key | None:
         "trust_id": blob.get("trust_id"),
         "application_credential_id": blob.get("app_cred_id"),
         "status": row["extra"].get("status"),
+        "session_policy": str(row["extra"].get("session_policy") or ""),
     }
 
 

@@ -78,7 +78,7 @@ class RpcAuthenticator:
         self, link: IdentityLink, is_format_active: Callable[[int], bool] = lambda _: True
     ) -> None:
         self._link = link
-        self._is_format_active = is_format_active
+        self.is_format_active = is_format_active
         self._converted: dict[str, tuple[KeyReply, AccessKey | None]] = {}
 
     async def identify(self, token: str) -> Identity:
@@ -112,7 +112,7 @@ class RpcAuthenticator:
 
     def checks_issuers(self) -> bool:
         """Return True if every node can verify and look up the issuer of a grant."""
-        return self._is_format_active(SHARED_FORMAT)
+        return self.is_format_active(SHARED_FORMAT)
 
     async def issuer_expiry_us(self, issuer: Issuer) -> int:
         """Look up an issuer, which stays cached until a revocation affects it."""

@@ -62,7 +62,7 @@ def headers_for(
     """Return the headers that authenticate a request as the account."""
     headers = {
         "x-amz-content-sha256": hashlib.sha256(body).hexdigest(),
-        "x-amz-date": _timestamp(now_us),
+        "x-amz-date": timestamp_of(now_us),
     }
     signed = authorization(account, method, path, query, {"host": host, **headers})
     return {**headers, "Authorization": signed}
@@ -82,7 +82,7 @@ def signed_url(
 
     `site` has the form SCHEME://HOST[:PORT].
     """
-    timestamp = _timestamp(now_us)
+    timestamp = timestamp_of(now_us)
     parameters = query | {
         "X-Amz-Algorithm": ALGORITHM,
         "X-Amz-Credential": f"{account.access_key}/{_scope(account, timestamp)}",
@@ -112,7 +112,8 @@ def signed_url_v2(account: Account, site: str, path: str, *, expires_s: int) -> 
     return f"{site}{path}?{urlencode(query)}"
 
 
-def _timestamp(now_us: int) -> str:
+def timestamp_of(now_us: int) -> str:
+    """Return the value of `x-amz-date` for a time in microseconds since 1970."""
     return datetime.fromtimestamp(now_us // 1_000_000, UTC).strftime("%Y%m%dT%H%M%SZ")
 
 

@@ -66,7 +66,7 @@ async def _request(
     )
     target = yarl.URL(url, encoded=True)
     async with session:
-        with _as_unavailable():
+        with as_unavailable():
             response = await session.request(
                 method, target, headers=headers, data=body, allow_redirects=False, **options
             )
@@ -82,7 +82,7 @@ async def _request(
 
 async def chunks_of(response: ClientResponse) -> AsyncIterator[bytes]:
     """Yield a response body in chunks; raise Unavailable if it fails or is truncated."""
-    with _as_unavailable():
+    with as_unavailable():
         while True:
             # Framing bytes alone do not reset the timeout.
             async with asyncio.timeout(IDLE_TIMEOUT_S):
@@ -93,7 +93,7 @@ async def chunks_of(response: ClientResponse) -> AsyncIterator[bytes]:
 
 
 @contextlib.contextmanager
-def _as_unavailable() -> Iterator[None]:
+def as_unavailable() -> Iterator[None]:
     """Convert aiohttp errors to Unavailable, with new messages.
 
     The original messages include the URL, which may contain a secret.
@@ -204,7 +204,7 @@ class GuardedClient:
                     pending_request = _request(method, url, headers, body, server_hostname=name)
                     # Limit the total time, since headers may trickle in or follow endless interim
                     # responses.
-                    with _as_unavailable():
+                    with as_unavailable():
                         async with asyncio.timeout(CONNECT_TIMEOUT_S + IDLE_TIMEOUT_S):
                             response = await stack.enter_async_context(pending_request)
                     break

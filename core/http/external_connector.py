@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from typing import Any
 
 import aiohttp
 from aiohttp.client_proto import ResponseHandler
@@ -15,8 +16,8 @@ from aiohttp.client_proto import ResponseHandler
 class Connector(aiohttp.TCPConnector):
     """A TCP connector whose connections use the `_TruncationAwareHandler` protocol."""
 
-    def __init__(self) -> None:
-        super().__init__()
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
         handler_type: type[ResponseHandler] = _TruncationAwareHandler
         self._factory = partial(handler_type, loop=self._loop)
 

@@ -124,6 +124,15 @@ BUCKET_EVENTS_WAITING = _requests.gauge(
 BUCKET_EVENTS_DELAY = _requests.gauge(
     "bucket_events_delay_seconds", "Age of the oldest bucket event that is not yet delivered."
 )
+REPLICATION_FAILED = _requests.counter(
+    "bucket_replication_failed_total", "Versions whose replication status became FAILED."
+)
+REPLICATION_WAITING = _requests.gauge(
+    "bucket_replication_waiting", "Changes of the whole cloud that are not yet replicated."
+)
+REPLICATION_LAG = _requests.gauge(
+    "bucket_replication_lag_seconds", "Age of the oldest change that is not yet replicated."
+)
 STORAGE_CALLS = _requests.counter(
     "storage_calls_total",
     "Calls that a storage daemon received from proxies and from background work.",

@@ -188,6 +188,13 @@ class NodeSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             '`{STANDARD_IA = "erasure-2-1"}`.'
         ),
     ] = {}
+    replication_allow: Annotated[
+        tuple[str, ...],
+        Meta(
+            description="The private networks to which projects may replicate buckets, such as "
+            '`["10.0.5.0/24"]`.'
+        ),
+    ] = ()
     lifecycle_day_s: Annotated[
         int, Meta(ge=1, description="The length of a day in lifecycle rules, in seconds.")
     ] = 86_400

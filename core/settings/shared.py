@@ -19,6 +19,7 @@ DAEMONS_BY_FIELD = {
     "trusted_proxies": ("apid", "proxy", "noded"),
     "encrypt_objects": ("proxy",),
     "storage_classes": ("proxy", "noded"),
+    "replication_allow": ("proxy",),
     "lifecycle_day_s": ("noded",),
     "shard_rows": ("proxy", "noded"),
     "backup": ("noded",),

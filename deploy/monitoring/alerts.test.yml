@@ -332,6 +332,36 @@ tests:
         exp_samples:
           - {labels: '{job="ringstack"}', value: 1}
 
+  - name: RingstackBucketReplicationDelayed
+    interval: 1m
+    input_series:
+      - series: ringstack_bucket_replication_lag_seconds{job="ringstack",node="a"}
+        values: 0+60x20
+    alert_rule_test:
+      - {alertname: RingstackBucketReplicationDelayed, eval_time: 9m, exp_alerts: []}
+    promql_expr_test:
+      - expr: |
+          sum without (alertname, alertstate, severity)
+            (ALERTS{alertname="RingstackBucketReplicationDelayed", alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{job="ringstack"}', value: 1}
+
+  - name: RingstackBucketReplicationFailed
+    interval: 1m
+    input_series:
+      - series: ringstack_bucket_replication_failed_total{job="ringstack",node="a"}
+        values: 0x10 3x10
+    alert_rule_test:
+      - {alertname: RingstackBucketReplicationFailed, eval_time: 9m, exp_alerts: []}
+    promql_expr_test:
+      - expr: |
+          sum without (alertname, alertstate, severity)
+            (ALERTS{alertname="RingstackBucketReplicationFailed", alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{job="ringstack"}', value: 1}
+
   - name: RingstackClockOffset
     interval: 1m
     input_series:

@@ -209,6 +209,29 @@ groups:
           remedy: >-
             Search `ringstack logs proxy` for "dropping events" to see the buckets and the reasons.
 
+      - alert: RingstackBucketReplicationDelayed
+        expr: max by (job) (ringstack_bucket_replication_lag_seconds) > 600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Bucket replication is {{ $value | humanizeDuration }} behind.
+          remedy: >-
+            Run `ringstack doctor` to see the buckets, their destinations and the last errors.
+
+      - alert: RingstackBucketReplicationFailed
+        expr: sum by (job) (increase(ringstack_bucket_replication_failed_total[15m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: >-
+            Some objects could not be replicated.
+          remedy: >-
+            Search `ringstack logs proxy` for "replication of". Fix the cause, and run
+            `ringstack replication retry BUCKET`.
+
       - alert: RingstackClockOffset
         expr: |
           abs(ringstack_clock_timestamp_seconds - timestamp(ringstack_clock_timestamp_seconds)) > 5

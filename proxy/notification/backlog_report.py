@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from core.observability.metric_catalog import BUCKET_EVENTS_DELAY, BUCKET_EVENTS_WAITING, Sample
-from store.changes.backlog import BacklogStatus
+from store.changes.backlog import REPLICATION, SCAN, BacklogStatus
 
 
 def backlog_samples(
@@ -15,6 +15,7 @@ def backlog_samples(
 
     `unforwarded_us` has the times of events that are not in a backlog yet.
     """
+    statuses = [status for status in statuses if status.address.consumer not in {REPLICATION, SCAN}]
     oldest_us = min([now_us, *unforwarded_us, *(status.oldest_us for status in statuses)])
     return [
         BUCKET_EVENTS_WAITING.sample(sum(status.count for status in statuses)),

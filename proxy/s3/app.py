@@ -39,6 +39,8 @@ from core.observability.request_scope import (
 from proxy.bucket_directory import BucketDirectory, BucketLocation
 from proxy.notification.notifier import Notifier
 from proxy.quota import Quotas
+from proxy.replication import targets
+from proxy.replication.replicator import Replicator
 from proxy.s3 import encryption, listing, metadata, sigv2, sigv4, versioning
 from proxy.s3.audit import mark_bucket_change
 from proxy.s3.authorization import authorize_operation
@@ -57,6 +59,7 @@ from proxy.s3.operations import (
     notification,
     object_lock,
     post,
+    replication,
     website_endpoint,
 )
 from proxy.s3.operations import object as object_
@@ -130,6 +133,9 @@ def _handlers() -> dict[str, Handler]:
         "DeleteBucketCors": cors_handlers.delete_bucket_cors,
         "GetBucketNotificationConfiguration": notification.get_bucket_notification,
         "PutBucketNotificationConfiguration": notification.put_bucket_notification,
+        "GetBucketReplication": replication.get_bucket_replication,
+        "PutBucketReplication": replication.put_bucket_replication,
+        "DeleteBucketReplication": replication.delete_bucket_replication,
         "GetBucketWebsite": website_endpoint.get_bucket_website,
         "PutBucketWebsite": website_endpoint.put_bucket_website,
         "DeleteBucketWebsite": website_endpoint.delete_bucket_website,
@@ -166,15 +172,11 @@ def _handlers() -> dict[str, Handler]:
         "CompleteMultipartUpload": complete.complete_upload,
         "AbortMultipartUpload": multipart.abort_upload,
     }
-    for name, operation in OPERATIONS.items():
-        if name in bucket.UNSET_ERROR_CODES:
-            table[name] = partial(bucket.get_unset, operation=name)
-        elif name in bucket.DEFAULT_DOCUMENTS:
+    for name in OPERATIONS:
+        if name in bucket.DEFAULT_DOCUMENTS:
             table[name] = partial(bucket.get_default, operation=name)
         elif name in bucket.DEFAULT_ONLY_OPERATIONS:
             table[name] = partial(bucket.accept_default, operation=name)
-        elif operation.built and operation.method == "DELETE" and name not in table:
-            table[name] = partial(bucket.delete_unset, operation=name)
     return table
 
 
@@ -217,6 +219,8 @@ class S3Api:
         classes: PolicyByClass = MappingProxyType({}),
         quotas: Quotas | None = None,
         notifier: Notifier | None = None,
+        replicator: Replicator | None = None,
+        is_format_active: Callable[[int], bool] = lambda _: True,
         interceptor: Interceptor | None = None,
     ) -> None:
         self._interceptor = interceptor
@@ -227,7 +231,8 @@ class S3Api:
         self._env = env
         self._authenticator = authenticator
         self.region = region
-        self.notifier = notifier
+        self.notifier, self.replicator = notifier, replicator
+        self._is_format_active = is_format_active
         self._classes = classes
         self._domains = tuple(domain.lower() for domain in domains)
         self._hosts: dict[bytes, str] = {}
@@ -309,10 +314,15 @@ class S3Api:
             return await self._handle_control(request, identity, verified, pairs)
         query = parameters(pairs)
         target = self.target(request)
-        operation = operation_of(request.method, target.level, query, headers)
-        metadata.check_supported(headers)
         call = self._new_call(request, target, identity, verified)
         call.query, call.headers = query, headers
+        if not target.bucket and targets.QUERY in query:
+            if not call.verified.signed.scope.date:  # Version 2 would not sign the query.
+                raise S3Error("AccessDenied", "This request needs Signature Version 4.")
+            request.context[BUCKET_CONTEXT_KEY] = identity.account, ""
+            return await replication.handle_targets(call)
+        operation = operation_of(request.method, target.level, query, headers)
+        metadata.check_supported(headers)
         call.store = encryption.store_for_request(self._store, operation, headers)
         if operation != "CreateBucket" and target.bucket:
             call.location = await self._locate_bucket(target.bucket, identity)
@@ -378,7 +388,8 @@ class S3Api:
             directory=self._directory,
         )
         call.accounts = self._authenticator
-        call.notifier = self.notifier
+        call.notifier, call.replicator = self.notifier, self.replicator
+        call.is_format_active = self._is_format_active
         call.method = request.method
         call.peer = request.peer
         call.region = self.region

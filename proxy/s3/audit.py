@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from core.aws.audit import OPERATION
 from core.http.message import Request
 from core.observability.audit import Operation
+from proxy.replication import targets
 from proxy.s3.operations import control
 from proxy.s3.protocol.errors import S3Error
 from proxy.s3.protocol.route import BUCKET, Target, operation_of, parameters
@@ -28,6 +29,9 @@ def mark_bucket_change(
             action = operation.action
         else:
             target = target_of(request)
+            if not target.bucket and targets.QUERY in (query := parameters(pairs)):
+                action = f"{request.method.title()}ReplicationTarget"
+                request.context[OPERATION] = Operation("s3", action, query.get("id", ""))
             if target.level != BUCKET:
                 return
             action = operation_of(request.method, BUCKET, parameters(pairs), request.headers)

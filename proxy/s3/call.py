@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from email.utils import formatdate
 from functools import lru_cache, partial
 
@@ -18,6 +18,7 @@ from proxy.bucket_directory import BucketDirectory, BucketLocation
 from proxy.long_computation import compute
 from proxy.notification.notifier import Notifier
 from proxy.quota import Quotas
+from proxy.replication.replicator import Replicator
 from proxy.s3.payload import Payload
 from proxy.s3.protocol.errors import S3Error
 from proxy.s3.protocol.route import Target
@@ -49,6 +50,7 @@ class Call:
         "env",
         "headers",
         "identity",
+        "is_format_active",
         "key",
         "location",
         "method",
@@ -57,6 +59,7 @@ class Call:
         "query",
         "quotas",
         "region",
+        "replicator",
         "storage_classes",
         "store",
         "tls_version",
@@ -78,6 +81,8 @@ class Call:
         self.directory = directory or BucketDirectory(env, store)
         self.accounts: Accounts = NullAccounts()
         self.notifier: Notifier | None = None
+        self.replicator: Replicator | None = None
+        self.is_format_active: Callable[[int], bool] = bool
         self.quotas = quotas
         self.env = env
         self.bucket, self.key = target

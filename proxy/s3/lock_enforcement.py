@@ -8,6 +8,7 @@ from proxy.s3.authorization import is_allowed, require_addressed
 from proxy.s3.call import Call
 from proxy.s3.protocol import checksum, chunked
 from proxy.s3.protocol.errors import S3Error
+from proxy.s3.provenance import ORIGINAL
 from proxy.s3.versioning import version_of
 from store import object_lock as store_lock
 from store.record import ObjectRecord
@@ -28,12 +29,13 @@ async def requested_lock(call: Call, *, needs_checksum: bool = False) -> dict[st
         S3Error: InvalidArgument, InvalidRequest or AccessDenied.
     """
     bucket = store_lock.bucket_lock(call.bucket_attributes)
-    attributes = lock.parse_headers(call.headers, call.env.wall_us())
+    is_import = ORIGINAL in call.headers and call.identity.admin  # Its retention may have ended.
+    attributes = lock.parse_headers(call.headers, 0 if is_import else call.env.wall_us())
     if bucket is None:
         if attributes:
             raise S3Error("InvalidRequest", "Bucket is missing ObjectLockConfiguration")
         return {}
-    if needs_checksum and attributes and not _has_checksum(call):
+    if needs_checksum and attributes and not (is_import or _has_checksum(call)):
         raise S3Error("InvalidRequest", CHECKSUM_REQUIRED)
     for key, action in (
         (store_lock.MODE, "PutObjectRetention"),

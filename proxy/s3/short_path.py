@@ -27,6 +27,7 @@ from core.http.server import Headers, Request, Response
 from core.limits import KIB
 from core.observability.request_scope import SIGNATURE
 from proxy.encryption import envelope
+from proxy.replication.rules import REPLICA
 from proxy.s3 import metadata, sigv4
 from proxy.s3.app import VERIFIED_CONTEXT_KEY, S3Api
 from proxy.s3.authorization import has_full_access
@@ -63,7 +64,7 @@ HEADERS = frozenset(
 )  # fmt: skip
 DECLINED_BUCKET_ATTRIBUTES = frozenset({versions.ATTRIBUTE, object_lock.BUCKET})
 DECLINED_OBJECT_ATTRIBUTES = frozenset(
-    {envelope.ATTRIBUTE, tagging.ATTRIBUTE, *object_lock.INDIRECT_KEYS}
+    {REPLICA, envelope.ATTRIBUTE, tagging.ATTRIBUTE, *object_lock.INDIRECT_KEYS}
 )
 
 

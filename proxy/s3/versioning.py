@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from core.aws.principal import canonical_id
 from core.http.server import Headers, Response
 from proxy.archive_names import archive_of
+from proxy.replication.rules import ATTRIBUTE as REPLICATION
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.listing import NameEncoder, limit_of, name_encoder_of
 from proxy.s3.protocol.errors import S3Error, invalid_argument, not_implemented
@@ -94,6 +95,12 @@ async def put_bucket_versioning(call: Call) -> Response:
             "InvalidBucketState",
             "An Object Lock configuration is present on this bucket, so the versioning state "
             "cannot be changed.",
+        )
+    if state == SUSPENDED and REPLICATION in record.attributes:
+        raise S3Error(
+            "InvalidBucketState",
+            "A replication configuration is present on this bucket, so you cannot change the "
+            "versioning state. Delete the replication configuration first.",
         )
     if archive_of(record.attributes) is not None:
         raise S3Error(

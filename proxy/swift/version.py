@@ -14,6 +14,7 @@ from proxy.access import acl, ownership
 from proxy.archive_names import DELETED_TYPE, draft_of
 from proxy.notification.rules import COPY
 from proxy.notification.selection import name_event
+from proxy.replication.rules import REPLICA
 from proxy.snapshot import Snapshot
 from proxy.swift import versioning
 from proxy.swift.auth import authorize_target, commit_check, may_copy_tags
@@ -76,7 +77,7 @@ async def restore(call: Call) -> Response:
     # The expiry applied to the object name, not to this version.
     restored_draft = draft_of(source_version.record)._replace(expires_s=0)
     # As with S3's CopyObject, the new version does not inherit the old version's grants.
-    for attribute in (acl.ATTRIBUTE, ownership.OWNER_ATTRIBUTE):
+    for attribute in (acl.ATTRIBUTE, ownership.OWNER_ATTRIBUTE, REPLICA):
         restored_draft.attributes.pop(attribute, None)
     if TAGS in restored_draft.attributes and not await may_copy_tags(
         call, source, restored_draft.attributes[TAGS]

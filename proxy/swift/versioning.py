@@ -13,6 +13,7 @@ from urllib.parse import quote
 import msgspec
 
 from proxy.archive_names import ARCHIVE, DELETED_TYPE, HISTORY, STACK, Archive, archive_of
+from proxy.replication.rules import ATTRIBUTE as REPLICATION
 from proxy.swift.protocol.errors import SwiftError
 from proxy.swift.protocol.listing import object_entries
 from proxy.swift.protocol.names import check_container, decode
@@ -124,13 +125,15 @@ def validate_change(change: dict[str, str | None], attributes: Mapping[str, str]
     If the container was never versioned, a request to suspend versioning is removed from `change`.
 
     Raises:
-        SwiftError: 400 if versioning modes conflict, or 409 if object lock prevents suspension.
+        SwiftError: 400 if versioning modes conflict, or 409 if versioning must stay enabled.
     """
     if change.get(ATTRIBUTE) == SUSPENDED:
         if ATTRIBUTE not in attributes:
             del change[ATTRIBUTE]
         elif object_lock.BUCKET in attributes:
             raise SwiftError(409, "Versioning cannot be disabled on a container with object lock.")
+        elif REPLICATION in attributes:
+            raise SwiftError(409, "Versioning cannot be disabled on a replicated container.")
     has_versions = change.get(ATTRIBUTE) or attributes.get(ATTRIBUTE)
     has_archive = change[ARCHIVE] if ARCHIVE in change else attributes.get(ARCHIVE)
     if has_versions and has_archive:

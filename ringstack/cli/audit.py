@@ -40,6 +40,7 @@ AUDITED: dict[str, tuple[str, ...]] = {
     "ha enable": (),
     "ha replace": ("old", "new"),
     "ha switchover": ("node",),
+    "import s3": ("url", "project", "dry_run"),
     "metrics rotate": (),
     "nat on": (),
     "nat off": (),

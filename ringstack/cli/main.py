@@ -8,6 +8,7 @@ import os
 import shutil
 import signal
 import sys
+from keyword import iskeyword
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +35,8 @@ COMMANDS = {
     "health": (".cloud.health", "Exit with status 0 if this node serves its clients."),
     "metrics": (".cloud.metrics", "Show metrics, and configure Prometheus to scrape them."),
     "backup": (".cluster.backup", "Back up and restore the cloud, a bucket or a volume."),
+    "import": (".services.s3_import", "Import buckets and users from MinIO or another S3."),
+    "replication": (".services.replication", "Replicate buckets to another S3 service."),
     "demo": (".demo.objects", "Upload a directory, kill a storage node, read all data back."),
     "upgrade": (".upgrade.command", "Show the progress of an upgrade, or prepare a rollback."),
     "node": (".cluster.node", "Add, list, drain, repair and remove cluster nodes."),
@@ -81,6 +84,8 @@ SECTIONS = {
         "ring",
         "ha",
         "backup",
+        "import",
+        "replication",
         "upgrade",
         "fsck",
         "scrub",
@@ -116,6 +121,8 @@ def reexec_as_root(arguments: list[str], data: Path) -> None:
         command = ["env", f"{DATA_DIR_VARIABLE}={data}", sys.executable, *arguments]
         # Settings may be secrets, so only the names of their variables become arguments.
         variables = (*(setting.variable for setting in SETTINGS.values()), *VARIABLES)
+        keys = ("ACCESS_KEY", "SECRET_KEY", "SESSION_TOKEN")
+        variables += tuple(f"{side}_{key}" for side in ("SOURCE", "TARGET") for key in keys)
         preserved = [f"--preserve-env={name}" for name in variables if name in os.environ]
         os.execv(sudo, ["sudo", *preserved, *command])  # noqa: S606
 
@@ -138,7 +145,9 @@ class LazyGroup(click.Group):
         if cmd_name not in COMMANDS:
             return None
         module = importlib.import_module(COMMANDS[cmd_name][0], "ringstack.cli")
-        command: click.Command = getattr(module, cmd_name.replace("-", "_"))
+        command: click.Command = getattr(
+            module, cmd_name.replace("-", "_") + "_" * iskeyword(cmd_name)
+        )
         add_examples(command, cmd_name)
         add_audit(command, cmd_name)
         return command

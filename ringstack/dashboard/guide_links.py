@@ -17,6 +17,7 @@ SECTIONS = {
     "/bucket/*/access": "guides/bucket-access.md",
     "/bucket/*/lifecycle": "guides/lifecycle.md",
     "/bucket/*/protection": "guides/versions.md#object-lock",
+    "/bucket/*/replication": "guides/replication.md",
     "/bucket/*/website": "guides/websites.md",
     "/bucket/*/share": "guides/console.md#sharing-a-link",
     "/bucket/*/move": "guides/console.md#renaming-and-moving",

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Collection, Iterator
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -94,6 +95,11 @@ def _check_values(desired: DesiredSettings, settings: NodeSettings) -> None:
         enabled_services(settings.without)
     with _naming(desired, "trusted_proxies"):
         TrustedProxies(settings.trusted_proxies)
+    for network in settings.replication_allow:
+        try:
+            ip_network(network)
+        except ValueError as error:
+            raise Refused("BadNetwork", f"{desired.label('replication_allow')}: {error}") from None
     if settings.cluster_listen:
         with _naming(desired, "cluster_listen"):
             readdress.check_cluster_syntax(settings.cluster_listen)

@@ -22,6 +22,10 @@ LEASE_US = 6_000_000
 RETRY_MIN_US, RETRY_MAX_US = 1_000_000, 60_000_000
 ERROR_CHARS_MAX = 300
 FAILURES_MAX = RETENTION_US // (RETRY_MAX_US + LEASE_US)
+# Replication must miss no change. Before one is dropped, a scan of its container is requested in a
+# backlog of the consumer SCAN.
+REPLICATION, SCAN = "replication", "replication-scan"
+SCAN_REQUEST_US = 600_000_000  # The requests of one such period are equal, so only one is stored.
 
 
 class Address(msgspec.Struct, array_like=True, frozen=True):
@@ -152,7 +156,8 @@ def over_limits(statuses: Sequence[BacklogStatus]) -> Iterator[tuple[BacklogStat
     """
     by_account: dict[str, list[BacklogStatus]] = defaultdict(list)
     for status in sorted(statuses, key=lambda status: status.oldest_us):
-        by_account[status.address.account].append(status)
+        if status.address.consumer != SCAN:
+            by_account[status.address.account].append(status)
     for of_account in by_account.values():
         abandoned = set([status for status in of_account if status.error][:-ACCOUNT_FAILING_MAX])
         yield from ((status, status.count) for status in of_account if status in abandoned)

@@ -75,11 +75,25 @@ class BacklogStore:
             await self._delete_pages(address, before.pages, after)
         return after
 
+    async def status(self, address: Address) -> BacklogStatus | None:
+        """Return the status of one backlog, or None if it is empty."""
+        stored = await self._registers.read(Register(BACKLOG_RANGE, address.name, 0))
+        backlog = _backlog_of(stored.record)
+        return backlog.status if backlog else None
+
+    async def request_scan(self, address: Address) -> None:
+        """Have replication examine every key of a container. Other consumers have no scans."""
+        if address.consumer in {backlogs.REPLICATION, backlogs.SCAN}:
+            now_us = self._env.wall_us()
+            request = Change("", 0, now_us - now_us % backlogs.SCAN_REQUEST_US, b"")
+            await self.append(msgspec.structs.replace(address, consumer=backlogs.SCAN), [request])
+
     async def enforce_limits(self, statuses: Sequence[BacklogStatus]) -> None:
         """Drop the oldest changes of each account that is over its limits."""
         for status, count in backlogs.over_limits(statuses):
             end = status.position + count
             drop = partial(backlogs.acknowledged, backlog_id=status.id, position=end)
+            await self.request_scan(status.address)
             await self.update(status.address, drop)
             self.count_dropped(status.address, count, "the project has too many waiting events")
 
@@ -93,6 +107,8 @@ class BacklogStore:
 
     def count_dropped(self, address: Address, count: int, reason: str) -> None:
         """Count changes that will never be delivered, and log a warning every few seconds."""
+        if address.consumer in {backlogs.REPLICATION, backlogs.SCAN}:
+            return  # A scan finds these changes again.
         self.dropped += count
         if abs(self._env.wall_us() - self._warned_us) >= WARNING_INTERVAL_US:
             self._warned_us = self._env.wall_us()
@@ -131,6 +147,8 @@ class BacklogStore:
             lambda changes: self._write_page(source.address, changes),
             concurrency=CONCURRENCY,
         )
+        if len(source.pages) + len(pages) > backlogs.PAGES_MAX:
+            await self.request_scan(source.address)
         before, after = await self._mutate(
             source.address, lambda old: old and backlogs.sealed(old, source, pages)
         )

@@ -109,6 +109,7 @@ class Delivery:
                 )
             drop_reason = f"they have expired after this error: {message}"
         if drop_reason:
+            await self._store.request_scan(address)
             self._store.count_dropped(address, count, drop_reason)
 
         def acknowledge(backlog: Backlog) -> Backlog:

@@ -11,8 +11,9 @@ import contextlib
 import logging
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import islice
+from typing import cast
 
 from core.ballot import clock_of
 from core.errors import NotFound, Refused, RingstackError, Unavailable
@@ -28,7 +29,7 @@ from store.container import container_pins
 from store.container.containers import ContainerHandle, Containers
 from store.container.resumable import ResumableWrites
 from store.pending_changes import ChangeList, ObjectChange, PendingChange, Selection
-from store.record import OBJECTS, ObjectName
+from store.record import OBJECTS, ObjectName, ObjectRecord
 from store.register.ranges import Ranges
 from store.register.register_types import (
     Decide,
@@ -51,6 +52,7 @@ RECOVERY_S = 2.0
 
 Describe = Callable[[], Sequence[ObjectChange]]
 Selector = Callable[[Mapping[str, str], ObjectName, ObjectChange], Sequence[Selection]]
+Labeller = Callable[[Mapping[str, str], str, ObjectRecord], ObjectRecord]
 
 
 class _Queue:
@@ -69,7 +71,9 @@ class ChangeRecorder:
     Attributes:
         selectors: For each container attribute that subscribes a consumer, the pure function that
             selects changes. It receives all attributes of the container. Every process that
-            changes clients' objects must have the same selectors.
+            changes clients' objects must have the selectors that apply to its changes.
+        labeller: The pure function that may add attributes to a new version before the selection.
+            It receives the container's attributes, the key and the version.
         receivers: The consumers for which this process delivers backlogs, by name.
         statuses: All backlogs, as of the last call of `recover`.
         unforwarded_us: The time of one change in each range in which that call found any.
@@ -84,6 +88,7 @@ class ChangeRecorder:
         self._containers = containers
         self._writes = ResumableWrites(registers, containers)
         self.selectors: dict[str, Selector] = {}
+        self.labeller: Labeller | None = None
         self.receivers: dict[str, Receiver] = {}
         self.statuses: Sequence[BacklogStatus] = ()
         self.backlogs = BacklogStore(cluster.env, registers, ranges)
@@ -123,6 +128,9 @@ class ChangeRecorder:
         container = where.account, where.container, handle.record.incarnation
         floor = handle.register(where.name.encode(), OBJECTS).floor
         may_be_pending = False
+        mutation = cast("object", decide)
+        if self.labeller and isinstance(mutation, pending_changes.Labelled):
+            mutation.label = partial(self.labeller, attributes, where.name)
 
         def select_after(earlier: ChangeList | None) -> ChangeList | None:
             selections = [
@@ -239,11 +247,14 @@ class ChangeRecorder:
                     Change(where.name, change.sequence, change.time_us, change.payload)
                 )
 
-        async def append(address: Address) -> None:
-            if backlog := await self.backlogs.append(address, by_address[address]):
-                self._delivery.start(backlog)
+        await map_concurrently(
+            by_address.items(), lambda item: self.append(*item), concurrency=CONCURRENCY
+        )
 
-        await map_concurrently(by_address, append, concurrency=CONCURRENCY)
+    async def append(self, address: Address, changes: Sequence[Change]) -> None:
+        """Add changes to a backlog and start their delivery, or raise Unavailable."""
+        if backlog := await self.backlogs.append(address, changes):
+            self._delivery.start(backlog)
 
     async def forward_all(self, account: str, container: str, fenced: ContainerHandle) -> None:
         """Forward every pending change of a fenced container that is about to be deleted.

@@ -13,7 +13,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from store.record import Entry, ListQuery, ObjectRecord, PageRef, VersionSummary
+from core.errors import PreconditionFailed
+from store.record import Entry, ListQuery, ObjectRecord, Original, PageRef, VersionSummary
 
 TIME_BYTES = 7
 NONCE_BYTES = 6
@@ -30,6 +31,22 @@ def creation_us(version_id: bytes) -> int | None:
     if not version_id.endswith(FORMAT_TAG):
         return None
     return int.from_bytes(version_id[:TIME_BYTES], "big")
+
+
+def place_original(original: Original, newest: ObjectRecord | None) -> tuple[bytes, int]:
+    """Return the ID and the modification time of an imported version that follows `newest`.
+
+    Raises:
+        PreconditionFailed: `newest` is not the expected predecessor (OtherPredecessor).
+    """
+    if original.predecessor != (newest and (newest.version_id, newest.etag)):
+        raise PreconditionFailed("OtherPredecessor", "the key has another newest version")
+    created_us = max(original.modified_us, position_us(newest) + 1 if newest else 0)
+    if original.nonce:
+        return new_id(created_us, original.nonce), original.modified_us
+    # Only its modification time orders the null version among others.
+    has_others = newest and newest.versions and (newest.version_id or newest.versions.older_count)
+    return b"", created_us if has_others else original.modified_us
 
 
 def paging_marker(version: VersionSummary, *, is_latest: bool) -> bytes:

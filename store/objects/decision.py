@@ -19,8 +19,8 @@ from store.history import version_order, versions
 from store.history.paged_history import PagedHistory, containing
 from store.history.versions import ENABLED, NULL
 from store.objects.body import StoredBody
-from store.pending_changes import Kind, ObjectChange, change_of
-from store.record import Draft, Entry, ObjectRecord, Versions
+from store.pending_changes import Kind, Labelled, ObjectChange, change_of
+from store.record import Draft, Entry, ObjectRecord, Original, Versions
 from store.register.register_types import NewRecord, StoredRecord
 
 
@@ -106,7 +106,7 @@ class VersioningNeeded(Refused):
         self.container = container
 
 
-class VersionedMutation(ABC):
+class VersionedMutation(Labelled, ABC):
     """Base class for object mutations that may have to keep older versions.
 
     Attributes:
@@ -119,12 +119,13 @@ class VersionedMutation(ABC):
         `new_record`: The record produced by the last call, or None if nothing remains.
     """
 
-    def __init__(self, env: Env, check: Check | None) -> None:
-        self._env = env
+    def __init__(self, env: Env, check: Check | None, original: Original | None = None) -> None:
+        self._env, self._original = env, original
         self._check = check
         self._now_us = env.wall_us()
         self.retention_start_us = self._now_us  # Start of a default retention period.
         self._nonce = b""  # Random part of a new version ID.
+        self._imported_id = b""
         self.location: tuple[str, str] | None = None  # Account and container.
         self.versioning = ""
         self._long_bytes = versions.LONG_BYTES
@@ -150,7 +151,9 @@ class VersionedMutation(ABC):
         Older versions longer than `long_bytes` move to overflow records.
         """
         self.versioning, self._container, self._long_bytes = versioning, container, long_bytes
-        if versioning == ENABLED and not self._nonce:
+        if versioning and self._original:
+            self.versioning = ENABLED if self._original.nonce else versions.SUSPENDED
+        elif versioning == ENABLED and not self._nonce:
             self._nonce = self._env.random_bytes(version_order.NONCE_BYTES)
 
     def _check_removal(self, version: ObjectRecord, *, bypass: bool = False) -> None:
@@ -176,7 +179,14 @@ class VersionedMutation(ABC):
         return True
 
     def _later_than(self, before: ObjectRecord | None) -> int:
-        return self._now_us if before is None else max(self._now_us, before.modified_us + 1)
+        if self._original:
+            if self._original.nonce and not self.versioning:
+                raise PreconditionFailed("NotVersioned", "the container has no versioning")
+            self._imported_id, modified_us = version_order.place_original(self._original, before)
+            return modified_us
+        if before is None:
+            return self._now_us
+        return max(self._now_us, before.modified_us + 1, version_order.position_us(before) + 1)
 
     def _open_for_push(self, current: StoredRecord, *version_ids: bytes) -> list[Entry]:
         """Return the history, with `version_ids` and any version that a write replaces opened."""
@@ -196,12 +206,14 @@ class VersionedMutation(ABC):
         """
         version_id, older = NULL, list(history)
         if self.versioning == ENABLED:
-            version_id = version_order.new_id(new.modified_us, self._nonce)
+            version_id = self._imported_id or version_order.new_id(new.modified_us, self._nonce)
         else:
             for version in versions.only_versions(history):
                 if version.version_id == NULL:
                     self._check_removal(version)
                     older.remove(version)
+        if self.label:
+            new = self.label(new)
         self.new_record = new = replace(new, versions=Versions(version_id, new.is_marker))
         if not history:
             return names.object_entry(new, b"", stamp=stamp)
@@ -292,7 +304,7 @@ class PutMutation(VersionedMutation):
         borrowed: bool = False,
         source: ObjectRecord | None = None,
     ) -> None:
-        super().__init__(env, check)
+        super().__init__(env, check, draft.original)
         self.kind = Kind.PUT
         self._draft = draft
         self.body = body
@@ -314,7 +326,7 @@ class PutMutation(VersionedMutation):
             self._check(old)
         draft, body = self._draft, self.body
         attributes = draft.attributes
-        if self.versioning:
+        if self.versioning and not draft.original:
             attributes = object_lock.with_default(
                 attributes, self._container, self.retention_start_us
             )
@@ -367,8 +379,9 @@ class DeleteMutation(VersionedMutation):
     `deleted` is the previous current object.
     """
 
-    def __init__(self, env: Env, check: Check | None = None) -> None:
-        super().__init__(env, check)
+    def __init__(self, env: Env, check: Check | None = None, marker: Draft | None = None) -> None:
+        super().__init__(env, check, marker.original if marker else None)
+        self._attributes = marker.attributes if marker else {}
         self.deleted: ObjectRecord | None = None
 
     def __call__(self, current: StoredRecord) -> NewRecord:
@@ -386,9 +399,10 @@ class DeleteMutation(VersionedMutation):
         if self._check is not None:
             self._check(old)
         self.deleted = old
+        modified_us = self._later_than(before)
         if self.versioning:
             marker = Versions(NULL, marker=True)
-            new = ObjectRecord(self._later_than(before), 0, "", "", {}, (), 0, versions=marker)
+            new = ObjectRecord(modified_us, 0, "", "", self._attributes, (), 0, versions=marker)
             history = self._open_for_push(current)
             return self._entry_with_history(new, history, current.inline, stamp=wire.NOTHING_NEW)
         if before is None:

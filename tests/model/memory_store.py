@@ -56,6 +56,7 @@ from store.record import (
     ObjectPage,
     ObjectRecord,
     ObjectRow,
+    Original,
     PolicyTotals,
     StoredObject,
     VersionPage,
@@ -358,10 +359,16 @@ class MemoryStore:
         attributes = self._containers[where.account, where.container].attributes
         return attributes.get("versioning", "") if where.space == OBJECTS else ""
 
-    def _put(self, where: ObjectName, record: ObjectRecord, body: bytes) -> StoredObject:
+    def _put(
+        self, where: ObjectName, record: ObjectRecord, body: bytes, original: Original | None = None
+    ) -> StoredObject:
         version = b"%016d" % next(self._count)
         state = self._versioning(where)
         retained: list[Entry] = []
+        if original:
+            newest = next((entry.record for entry in self._all(where)), None)
+            imported_id, modified_us = version_order.place_original(original, newest)
+            record = msgspec.structs.replace(record, modified_us=modified_us)
         if state:
             retained = self._all(where)
             if (
@@ -370,7 +377,7 @@ class MemoryStore:
                 and self._is_over(retained[0].record)
             ):
                 del retained[0]
-            if retained and record.modified_us <= retained[0].record.modified_us:
+            if retained and not original and record.modified_us <= retained[0].record.modified_us:
                 record = msgspec.structs.replace(
                     record, modified_us=retained[0].record.modified_us + 1
                 )
@@ -378,6 +385,7 @@ class MemoryStore:
             version_id = (
                 version_order.new_id(record.modified_us, nonce) if state == "enabled" else b""
             )
+            version_id = imported_id if original else version_id
             if not version_id:
                 for entry in retained:
                     if not entry.record.version_id:
@@ -385,7 +393,7 @@ class MemoryStore:
                 retained = [entry for entry in retained if entry.record.version_id]
             versions = Versions(version_id, record.is_marker)
             attributes = record.attributes
-            if not record.is_marker:
+            if not (record.is_marker or original):
                 container = self._containers[where.account, where.container].attributes
                 attributes = with_default(attributes, container, self._clock())
             record = msgspec.structs.replace(record, versions=versions, attributes=attributes)
@@ -451,7 +459,7 @@ class MemoryStore:
         md5 = hashlib.md5(data).hexdigest() if hashed else ""
         draft = finish(BodyDigest(len(data), md5))
         self._check(where, check)
-        return self._put(where, self._record(draft, data, md5), data)
+        return self._put(where, self._record(draft, data, md5), data, draft.original)
 
     async def put_bytes(
         self,
@@ -467,7 +475,7 @@ class MemoryStore:
         if draft.etag is None:
             raise Refused("EtagRequired", "a body stored in a single call needs an ETag")
         self._check(where, check)
-        return self._put(where, self._record(draft, body, ""), body)
+        return self._put(where, self._record(draft, body, ""), body, draft.original)
 
     async def copy_object(
         self,
@@ -512,7 +520,7 @@ class MemoryStore:
         )
         if request_id:
             self._done.add(request_id)
-        return self._put(where, self._record(draft, data, ""), data)
+        return self._put(where, self._record(draft, data, ""), data, draft.original)
 
     async def new_request(self, where: ObjectName) -> bytes:
         await self.get_container(where.account, where.container)
@@ -580,13 +588,13 @@ class MemoryStore:
             self._objects.pop(ObjectName(account, container, name, space), None)
 
     async def delete_object(
-        self, where: ObjectName, *, check: Check | None = None
+        self, where: ObjectName, *, check: Check | None = None, marker: Draft | None = None
     ) -> ObjectRecord | None:
         self._check(where, check)
         if self._versioning(where):
-            marker = Versions(b"", marker=True)
-            empty = ObjectRecord(self._clock(), 0, "", "", {}, (), 0, versions=marker)
-            return self._put(where, empty, b"").record
+            draft, info = marker or Draft("", {}), Versions(b"", marker=True)
+            empty = ObjectRecord(self._clock(), 0, "", "", draft.attributes, (), 0, versions=info)
+            return self._put(where, empty, b"", draft.original).record
         try:
             self._require(where)
         finally:

@@ -15,7 +15,7 @@ COMMON = """core/ authd/ ring/ objectd/ store/ proxy/ pyproject.toml requirement
     ringstack/backup/ ringstack/baremetal_lab/ ringstack/cli/ ringstack/database_snapshot.py
     ringstack/fsck/ ringstack/ha/ ringstack/image_builder/ ringstack/machine/ ringstack/noded/
     ringstack/object_client/ ringstack/services/iam/ ringstack/settings/ ringstack/supervisor/
-    ringstack/upgrade/ ringstack/services/queues/control_plane/"""
+    ringstack/importer/ ringstack/upgrade/ ringstack/services/queues/control_plane/"""
 COMPUTE = "volume/ blockd/ imaged/ networkd/ computed/"
 SERVICES = f"{COMPUTE} ringstack/services/"
 GUIDES = "docs/guides/ docs/examples/ docs/operations/"
@@ -56,6 +56,12 @@ SUITES = {
         "S3, Swift and OpenStack clients work, and so do the guides' commands",
         "api/*",
         f"{SERVICES} {GUIDES} README.md",
+    ),
+    "migration": Suite(
+        "Imports from other S3 services keep everything, and replicas equal their source",
+        "api/migration/*",
+        "sim/chaos/",
+        exclusive=True,
     ),
     "queues": Suite(
         "SQS, SNS and Zaqar work with real clients and lose no message",

@@ -43,10 +43,6 @@ INITIAL_SETTING_ACTIONS = {
     ATTRIBUTE: "s3:PutBucketVersioning",
 }
 
-# Error codes for a GET of a configuration that was never set.
-UNSET_ERROR_CODES = {
-    "GetBucketReplication": "ReplicationConfigurationNotFoundError",
-}
 # Empty or nearly empty documents that represent a default configuration.
 DEFAULT_DOCUMENTS = {
     "GetBucketAccelerateConfiguration": document("AccelerateConfiguration"),
@@ -346,12 +342,6 @@ async def delete_bucket_lifecycle(call: Call) -> Response:
     return Response(204)
 
 
-async def get_unset(call: Call, operation: str) -> Response:
-    """Raise the "not found" error for a configuration that was never set."""
-    await call.store.get_container(call.account, call.bucket)
-    raise S3Error(UNSET_ERROR_CODES[operation], fields=(("BucketName", call.bucket),))
-
-
 async def get_default(call: Call, operation: str) -> Response:
     """Return the fixed default XML for a bucket configuration that cannot be changed."""
     await call.store.get_container(call.account, call.bucket)
@@ -375,10 +365,3 @@ async def accept_default(call: Call, operation: str) -> Response:
     elif node.children:
         raise not_implemented(node.children[0].name)
     return Response(200)
-
-
-async def delete_unset(call: Call, operation: str) -> Response:
-    """Return success for deleting a configuration that was never set."""
-    del operation
-    await call.store.get_container(call.account, call.bucket)
-    return Response(204)

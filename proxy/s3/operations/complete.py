@@ -24,7 +24,7 @@ from core import limits
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
 from core.http.server import Response
 from proxy.long_computation import compute
-from proxy.s3 import encryption, storage_class, upload
+from proxy.s3 import encryption, provenance, storage_class, upload
 from proxy.s3.authorization import commit_check, reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.lifecycle import expiration_headers
@@ -111,6 +111,7 @@ async def _complete(
             requested_parts, upload.current_parts_with_chosen(remaining_rows, rows)
         )
         draft = _final_draft(call, upload_object.record, parts)
+        draft = provenance.applied(draft, await provenance.requested(call))
         await call.remaining_quota(sum(part.size for part in parts))
         pieces = await _open_parts(call, parts)
         upload_object = await _mark_completing(call, upload_object, parts)

@@ -10,7 +10,8 @@ from core.errors import NotFound
 from core.http.server import Response
 from proxy.notification.rules import TAGGING_DELETE, TAGGING_PUT
 from proxy.notification.selection import name_event
-from proxy.s3 import encryption, lock_enforcement, metadata, storage_class
+from proxy.replication.rules import status_headers
+from proxy.s3 import encryption, lock_enforcement, metadata, provenance, storage_class
 from proxy.s3.authorization import (
     authorize_with_body,
     commit_check,
@@ -68,6 +69,7 @@ async def _read(call: Call, *, with_body: bool) -> Response:
         headers.append(("x-amz-tagging-count", str(count)))
     headers += (("ETag", etag), ("Last-Modified", modified), ("Accept-Ranges", "bytes"))
     headers += version_headers(call, source.stored_object.record)
+    headers += status_headers(call.bucket_attributes, source.stored_object.record)
     if "versionId" not in query:
         headers += expiration_headers(call.bucket_attributes, call.key, record)
     headers += encryption.response_headers(call.store, record)
@@ -213,6 +215,7 @@ async def put_object(call: Call) -> Response:
     require_length(call.body, headers)
     attributes = metadata.parse_attributes(headers) | access.new_object_attributes(call, headers)
     attributes |= await lock_enforcement.requested_lock(call, needs_checksum=True)
+    origin = await provenance.requested(call)
     payload = Payload(call.body, headers, call.verified)
     condition = write_condition(headers)
     content_type = metadata.content_type(headers)
@@ -221,7 +224,7 @@ async def put_object(call: Call) -> Response:
         payload.check_md5(digest.md5)
         if payload.algorithm is not None:
             attributes.update(checksum.attributes_of(payload.algorithm, payload.checksum))
-        return Draft(content_type, attributes)
+        return provenance.applied(Draft(content_type, attributes), origin)
 
     payload.limit_size(await call.remaining_quota(payload.size))
     written = await call.store.put_object(
@@ -250,8 +253,11 @@ async def delete_object(call: Call) -> Response:
     condition = delete_condition(call.headers)
     version_id = version_of(call.query)
     bypass = version_id is not None and await may_bypass(call, version_id)
+    origin = await provenance.requested(call)
     check = commit_check(call.authorizations, None if condition is None else condition.check)
-    outcome = await delete_object_or_version(call, call.key, version_id, check, bypass=bypass)
+    outcome = await delete_object_or_version(
+        call, call.key, version_id, check, bypass=bypass, origin=origin
+    )
     headers: list[tuple[str, str]] = []
     if outcome.version_id is not None:
         headers.append(("x-amz-version-id", format_version_id(outcome.version_id)))
@@ -271,16 +277,22 @@ class DeleteResult(NamedTuple):
 
 
 async def delete_object_or_version(
-    call: Call, key: str, version_id: bytes | None, check: Check | None, *, bypass: bool = False
+    call: Call,
+    key: str,
+    version_id: bytes | None,
+    check: Check | None,
+    *,
+    bypass: bool = False,
+    origin: Draft | None = None,
 ) -> DeleteResult:
     """Delete an object or one version of it, treating a missing one as success.
 
-    Raise S3Error or RingstackError on failure.
+    `origin` is the provenance of a delete marker. Raise S3Error or RingstackError on failure.
     """
     where = call.name_of(key)
     try:
         if version_id is None:
-            marker = await call.store.delete_object(where, check=check)
+            marker = await call.store.delete_object(where, check=check, marker=origin)
             return (
                 DeleteResult()
                 if marker is None

@@ -76,6 +76,9 @@ def _operations() -> dict[str, Operation]:
         "GetBucketCors": Operation("GET", BUCKET, "cors"),
         "PutBucketCors": Operation("PUT", BUCKET, "cors"),
         "DeleteBucketCors": Operation("DELETE", BUCKET, "cors"),
+        "GetBucketReplication": Operation("GET", BUCKET, "replication"),
+        "PutBucketReplication": Operation("PUT", BUCKET, "replication"),
+        "DeleteBucketReplication": Operation("DELETE", BUCKET, "replication"),
         "GetBucketWebsite": Operation("GET", BUCKET, "website"),
         "PutBucketWebsite": Operation("PUT", BUCKET, "website"),
         "DeleteBucketWebsite": Operation("DELETE", BUCKET, "website"),
@@ -127,24 +130,11 @@ def _operations() -> dict[str, Operation]:
         "CompleteMultipartUpload": Operation("POST", OBJECT, "uploadId"),
         "AbortMultipartUpload": Operation("DELETE", OBJECT, "uploadId"),
     }
-    for name, selector in CONFIGURATIONS.items():
-        table[f"Get{name}"] = Operation("GET", BUCKET, selector)
-        table[f"Put{name}"] = Operation("PUT", BUCKET, selector, built=False)
-    for name, selector in DELETABLE.items():
-        table[f"Delete{name}"] = Operation("DELETE", BUCKET, selector)
     for name, (method, level, selector) in UNIMPLEMENTED.items():
         table[name] = Operation(method, level, selector, built=False)
     return table
 
 
-# Configurations that can never be set. A read returns the documented "not found" error, and a
-# delete returns 204.
-CONFIGURATIONS = {
-    "BucketReplication": "replication",
-}
-DELETABLE = {
-    "BucketReplication": "replication",
-}
 UNIMPLEMENTED = {
     "CreateBucketMetadataConfiguration": ("POST", BUCKET, "metadataConfiguration"),
     "CreateBucketMetadataTableConfiguration": ("POST", BUCKET, "metadataTable"),

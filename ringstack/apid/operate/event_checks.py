@@ -10,7 +10,7 @@ from core.env import Env
 from core.errors import RingstackError
 from core.installation import Installation
 from ringstack.apid.operate.health_checks import RESPONSE_TIMEOUT_S, Finding
-from store.changes.backlog import BacklogStatus
+from store.changes.backlog import REPLICATION, SCAN, BacklogStatus
 from store.cluster_store import ClusterStore
 from store.connect import connect
 
@@ -41,6 +41,7 @@ def backlog_findings(statuses: Sequence[BacklogStatus], now_us: int) -> Iterator
     delayed = [
         status
         for status in sorted(statuses, key=lambda status: status.oldest_us)
+        if status.address.consumer != SCAN
         if status.error or now_us - status.oldest_us > DELAY_MAX_S * 1e6
     ]
     for status in delayed[:LISTED_MAX]:
@@ -50,7 +51,8 @@ def backlog_findings(statuses: Sequence[BacklogStatus], now_us: int) -> Iterator
             f"{address.destination}, the oldest for {age}; writes are not affected"
         )
         reason = f". The last attempt failed: {status.error}" if status.error else ""
-        yield Finding(NAME, True, text + reason, note=True)
+        name = "replicated changes" if address.consumer == REPLICATION else NAME
+        yield Finding(name, True, text + reason, note=True)
     if len(delayed) > LISTED_MAX:
         text = f"{len(delayed) - LISTED_MAX} more backlogs are delayed"
         yield Finding(NAME, True, text, note=True)

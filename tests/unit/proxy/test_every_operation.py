@@ -57,6 +57,7 @@ PutBucketNotificationConfiguration PutBucketNotification -
 GetBucketRequestPayment GetBucketRequestPayment -
 PutBucketRequestPayment PutBucketRequestPayment -
 GetBucketReplication GetReplicationConfiguration -
+PutBucketReplication PutReplicationConfiguration -
 DeleteBucketReplication PutReplicationConfiguration -
 GetObjectLockConfiguration GetBucketObjectLockConfiguration -
 PutObjectLockConfiguration PutBucketObjectLockConfiguration -

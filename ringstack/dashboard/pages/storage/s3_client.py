@@ -33,6 +33,7 @@ NOT_CONFIGURED_CODES = frozenset(  # Error codes that mean a configuration has n
         "NoSuchWebsiteConfiguration",
         "ObjectLockConfigurationNotFoundError",
         "OwnershipControlsNotFoundError",
+        "ReplicationConfigurationNotFoundError",
         "ServerSideEncryptionConfigurationNotFoundError",
     }
 )
@@ -128,6 +129,10 @@ class Bucket:
         self._page_request = context
         self._account = account
         self.name = name
+
+    def service(self) -> Bucket:
+        """Return a client for the requests that name no bucket."""
+        return Bucket(self._page_request, self._account, "")
 
     async def request(
         self,

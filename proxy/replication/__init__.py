@@ -1,0 +1,1 @@
+"""One-way bucket replication. See docs/internals/replication.md."""

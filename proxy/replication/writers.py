@@ -1,0 +1,240 @@
+"""The writers for a target and for another bucket of the project. See `key_sync.Writer`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+from collections.abc import AsyncIterator, Callable, Iterator
+from functools import partial
+from typing import NamedTuple
+
+from core.env import Env
+from core.errors import Corrupt, Refused, Unavailable
+from core.http.message import is_header_name
+from proxy import large_objects
+from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method, envelope_of, kms_key_name
+from proxy.encryption.store import EncryptedStore
+from proxy.encryption.view import SseParameters
+from proxy.quota import QuotaExceeded, Quotas
+from proxy.replication import rules
+from proxy.replication.key_sync import UNVERSIONED, Unreplicable
+from proxy.replication.rules import Rule
+from proxy.s3 import metadata, storage_class
+from proxy.s3.protocol import checksum
+from proxy.snapshot import Snapshot
+from proxy.transfer import upload
+from proxy.transfer.client import Rejected, RemoteBucket
+from proxy.transfer.mutable import Mutable
+from store import object_lock
+from store.contract import Store
+from store.history import versions
+from store.record import STORAGE_CLASS, Draft, ObjectRecord, StoredObject
+
+RETENTION_MARGIN_US = 10_000_000  # A retention that ends sooner may end during the request.
+VERSION_ID_CHARS_MAX = 1024
+MUTABLE_ATTRIBUTES = (versions.TAGS, *object_lock.KEYS)
+
+
+class _Body(NamedTuple):
+    size: int
+    read: Callable[[int, int], AsyncIterator[bytes]]
+
+
+async def _open(store: Store, version: StoredObject) -> _Body:
+    """Return the bytes that a GET returns. The writer of a manifest must not gain others by it."""
+    where, attributes = version.where, version.record.attributes
+    envelope = envelope_of(attributes)
+    if envelope and envelope.kind == CUSTOMER:
+        raise Unreplicable("CustomerKey", "an SSE-C object cannot be read without its key")
+    if large_objects.LINK in attributes:
+        raise Unreplicable("Symlink", "S3 has no symbolic links")
+
+    async def permit(segment: Snapshot) -> None:
+        account, container, name, _ = segment.where
+        is_own = container == f"{where.container}_segments" and (
+            not name or name.startswith(f"{where.name}/")
+        )
+        # The writer of a static manifest could read its segments, whose ETags it pins.
+        if account != where.account or not (is_own or large_objects.SLO in attributes):
+            text = f"the segments must be below {where.container}_segments/{where.name}/"
+            raise Unreplicable("ForeignSegment", text)
+
+    if large := await large_objects.open_large(store, version, permit=permit):
+        return _Body(large.size, large.read)
+    return _Body(version.record.size, partial(store.read, version))
+
+
+@contextlib.contextmanager
+def _local_errors() -> Iterator[None]:
+    """Keep an unreadable version, such as one with a disabled key, from blocking the others."""
+    try:
+        yield
+    except (Rejected, QuotaExceeded):
+        raise
+    except (Refused, Corrupt) as error:
+        raise Unreplicable(error.code, error.message) from None
+
+
+class TargetWriter(NamedTuple):
+    """The writer for a bucket of another service."""
+
+    store: Store
+    bucket: RemoteBucket
+    unencrypted: bool
+
+    async def copy(self, version: StoredObject, rule: Rule) -> str:
+        key, record, headers = version.where.name, version.record, {rules.REPLICA_HEADER: "true"}
+        async with self._errors():
+            if record.is_marker:
+                await self.bucket.call("DELETE", key, headers=headers)
+                return UNVERSIONED
+            body = await _open(self.store, version)
+            headers |= self._headers(record, rule)
+            open_piece = partial(_open_piece, body)
+            if sizes := upload.part_sizes(body.size, [part.size for part in record.parts]):
+                reply = await upload.put_parts(self.bucket, key, headers, sizes, open_piece)
+            else:
+                async with open_piece(0, body.size) as piece:
+                    reply = await upload.put_piece(self.bucket, key, headers, piece)
+        return reply.headers.get("x-amz-version-id", "")[:VERSION_ID_CHARS_MAX].strip()
+
+    def _headers(self, record: ObjectRecord, rule: Rule) -> dict[str, str]:
+        # Services disagree on the signature of white space other than blanks.
+        headers = {
+            name.lower(): value if value.isprintable() else " ".join(value.split())
+            for name, value in metadata.response_headers(record)
+            if name != storage_class.HEADER
+        }
+        for name, value in headers.items():
+            if not is_header_name(name) or any(char < " " or char == "\x7f" for char in value):
+                raise Unreplicable("BadMetadata", f"S3 cannot carry the metadata {name!r}")
+        if rule.storage_class:
+            headers[storage_class.HEADER] = rule.storage_class
+        envelope = envelope_of(record.attributes)
+        if envelope and envelope.kind == KMS and rule.kms_key:
+            headers |= {upload.SSE: KMS, upload.KMS_KEY: rule.kms_key}
+        elif envelope and not self.unencrypted:
+            headers[upload.SSE] = AES256
+        soon_us = self.bucket.client.env.wall_us() + RETENTION_MARGIN_US
+        return headers | Mutable.of(record.attributes).at(soon_us).headers()
+
+    async def update(self, version: StoredObject, version_id: str) -> None:
+        key, new = version.where.name, Mutable.of(version.record.attributes)
+        query = {} if version_id == UNVERSIONED else {"versionId": version_id}
+        async with self._errors():
+            old = await upload.read_mutable(self.bucket, key, query)
+            if new.until_us < old.until_us:  # The target may have a longer default retention.
+                new = new._replace(mode=old.mode, until_us=old.until_us)
+            await upload.update_mutable(self.bucket, key, query, old, new)
+
+    @contextlib.asynccontextmanager
+    async def _errors(self) -> AsyncIterator[None]:
+        """Attribute a rejection to the version only if the target accepts other requests."""
+        try:
+            with _local_errors():
+                yield
+        except Rejected as error:
+            is_transient = error.code in {"BadDigest", "IncompleteBody", "NoSuchUpload"}
+            if is_transient or "quota" in error.message.lower():
+                raise
+            await self.bucket.call("GET", query={"max-keys": "1"})
+            raise Unreplicable(error.code, f"the target returned {error.message}") from None
+
+
+@contextlib.asynccontextmanager
+async def _open_piece(body: _Body, start: int, size: int) -> AsyncIterator[upload.Piece]:
+    """Read a range twice, because Content-MD5 precedes the body and not every ETag is an MD5."""
+    digest = hashlib.md5(usedforsecurity=False)
+    async for chunk in body.read(start, size):
+        if len(chunk) > upload.WHOLE_BYTES_MAX:
+            await asyncio.to_thread(digest.update, chunk)
+        else:
+            digest.update(chunk)
+    chunks = body.read(start, size)
+    try:
+        yield upload.Piece(chunks, size, digest.hexdigest())
+    finally:
+        if close := getattr(chunks, "aclose", None):
+            # A failed request may still be reading. Its cancellation then closes the stream.
+            with contextlib.suppress(RuntimeError):
+                await close()
+
+
+class BucketWriter(NamedTuple):
+    """The writer for the bucket `name` of the same project."""
+
+    env: Env
+    store: EncryptedStore
+    name: str
+    quotas: Quotas
+    classes: storage_class.PolicyByClass
+
+    async def _check(self, version: StoredObject) -> None:
+        bucket = await self.store.container_attributes(version.where.account, self.name)
+        if bucket.get(versions.ATTRIBUTE) != versions.ENABLED:
+            raise Unavailable(
+                "NotVersioned", f"the bucket {self.name} must have versioning enabled"
+            )
+        if (
+            object_lock.lock_attributes(version.record.attributes)
+            and object_lock.BUCKET not in bucket
+        ):
+            raise Unavailable(
+                "NoObjectLock", f"the bucket {self.name} must have Object Lock enabled"
+            )
+
+    async def copy(self, version: StoredObject, rule: Rule) -> str:
+        await self._check(version)
+        record, where = version.record, version.where._replace(container=self.name)
+        kept = ("meta:", "header:", checksum.ATTRIBUTE_PREFIX, metadata.REDIRECT, STORAGE_CLASS)
+        attributes = {
+            name: value
+            for name, value in record.attributes.items()
+            if name.startswith(kept) or name in MUTABLE_ATTRIBUTES
+        }
+        attributes[rules.REPLICA] = "true"
+        if record.is_marker:
+            await self.store.delete_object(where, marker=Draft("", attributes))
+            return UNVERSIONED
+        if rule.storage_class == storage_class.STANDARD:
+            attributes.pop(STORAGE_CLASS, None)
+        elif rule.storage_class:
+            attributes[STORAGE_CLASS] = rule.storage_class
+        envelope = envelope_of(record.attributes)
+        method = envelope.method if envelope else None
+        if method and method.kind == KMS and rule.kms_key:
+            method = Method(KMS, kms_key_name(rule.kms_key))
+        etag = record.etag if record.parts else None
+        draft = Draft(record.content_type, attributes, etag=etag, parts=record.parts)
+        with _local_errors():
+            body = await _open(self.store, version)
+            await self.quotas.remaining_bytes(*where[:2], body.size, now_us=self.env.wall_us())
+            replica = await self.store.for_request(SseParameters(method)).put_object(
+                where,
+                body.read(0, body.size),
+                lambda _: draft,
+                policy=storage_class.policy_of(attributes, self.classes),
+            )
+        return replica.record.version_id.hex()
+
+    async def update(self, version: StoredObject, version_id: str) -> None:
+        await self._check(version)
+        source = version.record.attributes
+
+        def change(record: ObjectRecord) -> Draft:
+            shortens = Mutable.of(source).until_us < Mutable.of(record.attributes).until_us
+            names = (versions.TAGS, object_lock.HOLD) if shortens else MUTABLE_ATTRIBUTES
+            others = {name: value for name, value in record.attributes.items() if name not in names}
+            return metadata.redraft(
+                record, others | {name: source[name] for name in names if name in source}
+            )
+
+        with _local_errors():
+            await self.store.update_object(
+                version.where._replace(container=self.name),
+                change,
+                touch=False,
+                version_id=b"" if version_id == UNVERSIONED else bytes.fromhex(version_id),
+                bypass_lock=True,
+            )
