@@ -46,12 +46,12 @@ from proxy.notification.rules import SHARED_FORMAT
 from proxy.notification.selection import CONSUMER, record_events
 from proxy.queue_routing import start_daemon_when_needed
 from proxy.quota import Quotas
-from proxy.replication.replicator import Replicator, Settings
 from proxy.router import Router
 from proxy.s3 import storage_class
 from proxy.s3.app import Interceptor, S3Api
 from proxy.s3.short_path import ShortPath
 from proxy.swift.app import SwiftApi
+from proxy.transfer.replicator import Replicator, Settings
 from store.cached_read import CachedReads
 from store.cluster_store import ClusterStore
 from store.connect import connect

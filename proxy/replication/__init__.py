@@ -1,1 +1,1 @@
-"""One-way bucket replication. See docs/internals/replication.md."""
+"""The rules and states of bucket replication. See docs/internals/replication.md."""

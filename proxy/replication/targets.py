@@ -1,4 +1,4 @@
-"""A project's targets, which are named buckets of other S3 services. Pure.
+"""A project's targets, which are named buckets of other S3 services.
 
 Each target is an attribute of the account. The cluster's master key encrypts its credentials.
 """
@@ -6,13 +6,14 @@ Each target is an attribute of the account. The cluster's master key encrypts it
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated
+from typing import Annotated, Protocol
 
 import msgspec
 from msgspec import Meta
 
 from core.auth.issuer import Issuer
 from core.aws.s3_signature import Account
+from store.changes.recorder import ChangeRecorder
 from store.master_keys import KeyVersions
 
 PREFIX = "s3:replication-target:"
@@ -57,6 +58,18 @@ class Target(msgspec.Struct, frozen=True):
         packed = keys.unwrap(self.master, self.sealed, _binding(account, self.location))
         access_key, secret_key = msgspec.json.decode(packed)
         return Account(access_key, secret_key, self.location.region)
+
+
+class ReplicationService(Protocol):
+    """The part of `proxy.transfer.replicator.Replicator` that the S3 API uses."""
+
+    changes: ChangeRecorder
+
+    async def put_target(
+        self, account: str, name: str, request: TargetRequest, issuer: Issuer
+    ) -> str:
+        """Store a target if its bucket can be listed. Otherwise, return the reason why not."""
+        ...
 
 
 def seal(

@@ -40,7 +40,7 @@ from proxy.bucket_directory import BucketDirectory, BucketLocation
 from proxy.notification.notifier import Notifier
 from proxy.quota import Quotas
 from proxy.replication import targets
-from proxy.replication.replicator import Replicator
+from proxy.replication.targets import ReplicationService
 from proxy.s3 import encryption, listing, metadata, sigv2, sigv4, versioning
 from proxy.s3.audit import mark_bucket_change
 from proxy.s3.authorization import authorize_operation
@@ -219,7 +219,7 @@ class S3Api:
         classes: PolicyByClass = MappingProxyType({}),
         quotas: Quotas | None = None,
         notifier: Notifier | None = None,
-        replicator: Replicator | None = None,
+        replicator: ReplicationService | None = None,
         is_format_active: Callable[[int], bool] = lambda _: True,
         interceptor: Interceptor | None = None,
     ) -> None:

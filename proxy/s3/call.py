@@ -18,7 +18,7 @@ from proxy.bucket_directory import BucketDirectory, BucketLocation
 from proxy.long_computation import compute
 from proxy.notification.notifier import Notifier
 from proxy.quota import Quotas
-from proxy.replication.replicator import Replicator
+from proxy.replication.targets import ReplicationService
 from proxy.s3.payload import Payload
 from proxy.s3.protocol.errors import S3Error
 from proxy.s3.protocol.route import Target
@@ -81,7 +81,7 @@ class Call:
         self.directory = directory or BucketDirectory(env, store)
         self.accounts: Accounts = NullAccounts()
         self.notifier: Notifier | None = None
-        self.replicator: Replicator | None = None
+        self.replicator: ReplicationService | None = None
         self.is_format_active: Callable[[int], bool] = bool
         self.quotas = quotas
         self.env = env

@@ -1,1 +1,1 @@
-"""The copy engine of imports and of bucket replication, which writes to any S3 service."""
+"""The copy engine that writes to any S3 service, and the worker that replicates with it."""

@@ -78,9 +78,9 @@ class BucketImport:
         self._is_minio = (
             server.get("server", "").startswith("MinIO") or "x-ratelimit-limit" in server
         )
-        if self._is_minio and not self._options.hidden_keys:
+        if self._is_minio:
             text = (
-                "its listings omit a key a/b while the object a exists; --hidden-keys finds those"
+                "it never lists a key a/b while the object a exists, so such keys are not imported"
             )
             self._report.note("MinIO", text)
         versioned = bool(text_in(await read_setting(self._source, "versioning"), "Status"))

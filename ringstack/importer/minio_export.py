@@ -16,6 +16,7 @@ import msgspec
 from core.aws.identity_policy import combine_policies
 from core.aws.policy import S3_ARN_PREFIX
 from core.aws.s3_signature import Account
+from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from core.timestamps import format_seconds, parse_time
 from ringstack.importer import policies
@@ -77,7 +78,7 @@ def read_export(archive: bytes) -> Export:
                 if (path := f"iam-assets/{name}.json") in files.namelist()
             }
         return msgspec.convert(documents, Export)
-    except (zipfile.BadZipFile, zlib.error, msgspec.MsgspecError) as error:
+    except (zipfile.BadZipFile, zlib.error, *DECODE_ERRORS) as error:
         text = f"the file is not the result of `mc admin cluster iam export`: {error}"
         raise Refused("BadExport", text) from None
 

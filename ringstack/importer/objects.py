@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 
 from core.errors import Conflict, Refused, RingstackError, Unavailable
 from core.limits import OBJECT_NAME_BYTES_MAX
@@ -53,36 +54,25 @@ class ObjectImport:
         self._report.activity = f"{self._destination.name}: listing"
         await self._abort_uploads()
         self._journal.begin_listings()
-        await self._list_source("")
-        if self._options.hidden_keys:
-            await self._for_each_key(self._list_hidden)
+        await self._list_source()
         if has_destination:
             async for page in list_pages(self._destination):
                 self._journal.add(page, is_source=False)
         self._journal.commit()
         self._counts["keys"] = self._journal.key_count()
         self._report.activity = self._destination.name
-        await self._for_each_key(self._import_key)
-
-    async def _for_each_key(self, work: Callable[[str], Awaitable[None]]) -> None:
-        async def worker(keys: Iterator[str]) -> None:
-            for key in keys:
-                await work(key)
-
         jobs = self._options.jobs
-        await map_concurrently([self._journal.each_key()] * jobs, worker, concurrency=jobs)
+        await map_concurrently([self._journal.each_key()] * jobs, self._work, concurrency=jobs)
 
-    async def _list_hidden(self, key: str) -> None:
-        """Find the keys below `key/`, which MinIO's listings omit while `key` is an object."""
-        if not key.endswith("/") and len(key.encode()) < OBJECT_NAME_BYTES_MAX:
-            for hidden in await self._list_source(f"{key}/"):
-                await self._list_hidden(hidden)
+    async def _work(self, keys: Iterator[str]) -> None:
+        for key in keys:
+            await self._import_key(key)
+            await asyncio.sleep(0)  # An unchanged key sends no request.
 
-    async def _list_source(self, prefix: str) -> set[str]:
-        """Record a listing. With a prefix, also return its keys."""
-        source, keys = self._source, set[str]()
+    async def _list_source(self) -> None:
+        source = self._source
         async for page in list_pages(
-            source.bucket, prefix, versioned=source.versioned, is_minio=source.is_minio
+            source.bucket, versioned=source.versioned, is_minio=source.is_minio
         ):
             storable = []
             for version in page:
@@ -91,12 +81,10 @@ class ObjectImport:
                     self._problem(
                         version, "a key must have at most 1,024 bytes of UTF-8, and no NUL"
                     )
-                elif key.startswith(prefix):
+                else:
                     storable.append(version)
             self._journal.add(storable, is_source=True)
             self._counts["listed"] += len(page)
-            keys.update(version.key for version in storable if prefix)
-        return keys
 
     def _record_upload(self, key: str, upload_id: str) -> None:
         self._uploads.setdefault(key, []).append(upload_id)

@@ -15,7 +15,6 @@ class Options(NamedTuple):
     overwrite: bool = False
     verify: bool = False
     ignore_etags: bool = False
-    hidden_keys: bool = False
     jobs: int = 32
 
 

@@ -10,7 +10,7 @@ from itertools import count
 import msgspec
 import pytest
 
-from core.errors import Unavailable
+from core.errors import NotFound, Unavailable
 from core.real import RealEnv
 from proxy.replication import rules
 from proxy.replication.key_sync import KeySync
@@ -24,14 +24,21 @@ DESTINATION = Destination("id", "copy", True, (Rule(markers=True),))
 SEEDS = range(300)
 
 
+class Source(MemoryStore):
+    async def get_object(self, where, *, version_id=None):
+        """Have the caller list all versions, because the model's records embed no history."""
+        await asyncio.sleep(0)
+        if version_id is None:
+            raise NotFound("NoSuchObject")
+        return await super().get_object(where, version_id=version_id)
+
+
 class World:
     """A source, its backlog, and a destination that lists the arrivals."""
 
     def __init__(self, seed: int, *, overlaps: bool) -> None:
         self.random, self.overlaps = random.Random(seed), overlaps
-        self.store = MemoryStore(
-            count(1).__next__, (Policy(0, "default", "replicated", replicas=3),)
-        )
+        self.store = Source(count(1).__next__, (Policy(0, "default", "replicated", replicas=3),))
         self.written: list[bytes] = []
         self.arrivals: list[bytes] = []
         self.backlog: list[bytes] = []

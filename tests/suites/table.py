@@ -57,12 +57,6 @@ SUITES = {
         "api/*",
         f"{SERVICES} {GUIDES} README.md",
     ),
-    "migration": Suite(
-        "Imports from other S3 services keep everything, and replicas equal their source",
-        "api/migration/*",
-        "sim/chaos/",
-        exclusive=True,
-    ),
     "queues": Suite(
         "SQS, SNS and Zaqar work with real clients and lose no message",
         "api/test_sns* api/test_sqs* api/test_zaqar* system/queues/*",
@@ -124,7 +118,8 @@ SUITES = {
     ),
     "performance": Suite(
         "One project cannot stall another, and the benchmarks run",
-        "security/* system/test_idle_memory* system/queues/test_queue_performance* unit/bench/*",
+        """security/* system/test_idle_memory* system/queues/test_queue_performance* unit/bench/*
+        api/migration/test_move*""",
         f"{SERVICES} bench/",
         exclusive=True,
     ),

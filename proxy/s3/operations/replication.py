@@ -11,8 +11,8 @@ from core.errors import NotFound
 from core.http.server import Response
 from core.limits import KIB
 from proxy.replication import rules, targets
-from proxy.replication.replicator import Replicator
 from proxy.replication.rules import Configuration, Destination, Rule
+from proxy.replication.targets import ReplicationService
 from proxy.s3 import replication_xml, storage_class
 from proxy.s3.call import Call, xml_response
 from proxy.s3.operations.bucket import check_name
@@ -73,7 +73,7 @@ async def put_bucket_replication(call: Call) -> Response:
     return Response(200)
 
 
-def _authorized_replicator(call: Call) -> Replicator:
+def _authorized_replicator(call: Call) -> ReplicationService:
     """Require a caller that could read every object, because replication assumes no role."""
     identity = call.identity
     if not (identity.admin or (identity.operator and identity.account == call.account)):

@@ -69,7 +69,6 @@ def import_() -> None:
 @click.option(
     "--overwrite", is_flag=True, help="Replace objects and settings that were not imported."
 )
-@click.option("--hidden-keys", is_flag=True, help="Search for the keys that MinIO does not list.")
 @click.option("--ignore-etags", is_flag=True, help="Do not treat the source's ETags as MD5s.")
 @click.option(
     "--jobs", type=click.IntRange(1, 256), default=32, metavar="N", help="Concurrent keys (32)."

@@ -12,8 +12,8 @@ import pytest
 from core.auth.issuer import Issuer
 from core.aws.caller import AccessKey
 from proxy.replication import targets
-from proxy.replication.replicator import Replicator, Settings
 from proxy.s3.provenance import format_original
+from proxy.transfer.replicator import Replicator, Settings
 from sim.cluster import SimCluster
 from sim.faults import no_faults
 from sim.loop import SimLoop

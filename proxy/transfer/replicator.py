@@ -79,7 +79,6 @@ class Replicator:
     async def put_target(
         self, account: str, name: str, request: targets.TargetRequest, issuer: Issuer
     ) -> str:
-        """Store a target if its bucket can be listed. Otherwise, return the reason why not."""
         from proxy.transfer.client import Endpoint, RemoteBucket, S3Client
 
         credentials = Account(request.access_key, request.secret_key, request.region)
@@ -152,8 +151,8 @@ class Replicator:
 
     @contextlib.asynccontextmanager
     async def _writer(self, account: str, destination: Destination) -> AsyncIterator[Writer]:
-        from proxy.replication.writers import BucketWriter, TargetWriter
         from proxy.transfer.client import Endpoint, RemoteBucket, S3Client
+        from proxy.transfer.writers import BucketWriter, TargetWriter
 
         name = destination.name
         if not destination.is_target:
@@ -201,7 +200,7 @@ class Replicator:
         # A request absorbs equal requests until it is acknowledged, so it must list nothing itself.
         if all(change.sequence for change in changes):
             backlog = await self.changes.backlogs.status(keys_address)
-            if backlog and backlog.count > SCAN_BACKLOG_MAX:
+            if backlog and (backlog.error or backlog.count > SCAN_BACKLOG_MAX):
                 raise Unavailable("Busy", "the scan waits for earlier changes")
             query = ListQuery(marker=marker, limit=SCAN_ROWS)
             page = await self._store.list_versions(address.account, address.container, query)
