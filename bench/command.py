@@ -97,7 +97,9 @@ def subset_option(name: str) -> Callable[[F], F]:
     show_default=True,
     help="Number of objects in the large bucket.",
 )
-@click.option("--peer-objects", type=click.IntRange(0), default=0, help="Lower count for peers.")
+@click.option(
+    "--peer-objects", type=click.IntRange(0), default=0, help="--objects for the peers only."
+)
 @click.option("--scratch", type=DIRECTORY, help="Data directory for temporary clouds.")
 @click.option(
     "--peer",

@@ -36,7 +36,7 @@ KEYS = frozenset(
         "s3:x-amz-server-side-encryption", "s3:x-amz-server-side-encryption-aws-kms-key-id",
         "s3:x-amz-server-side-encryption-customer-algorithm", "s3:x-amz-storage-class",
         "sts:externalid", "sts:rolesessionname", "s3:if-match", "s3:if-none-match",
-        "s3:objectcreationoperation",
+        "s3:objectcreationoperation", "s3:secondarycheck",
     }
 )  # fmt: skip
 # The keys that only requests and deliveries to queues and topics have, besides `RESOURCE_TAG`.

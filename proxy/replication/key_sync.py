@@ -29,6 +29,14 @@ class Unreplicable(Refused):
 class Writer(Protocol):
     """The writes to a destination. Every error other than Unreplicable leads to a retry."""
 
+    async def probe(self) -> None:
+        """Raise RingstackError if the destination accepts no request at all."""
+        ...
+
+    async def check(self, version: StoredObject) -> None:
+        """Raise Unreplicable if a version cannot be read."""
+        ...
+
     async def copy(self, version: StoredObject, rule: Rule) -> str:
         """Add a version or a delete marker, and return its ID at the destination."""
         ...
@@ -54,29 +62,72 @@ class KeySync(NamedTuple):
 
     async def run(self, changed: Collection[bytes]) -> None:
         """Replicate the PENDING versions and those in `changed`, which may have ALL_VERSIONS."""
-        retries, unseen = rules.ALL_VERSIONS in changed, set(changed)
-        due: list[bytes] = []
-        newest_copy: bytes | None = None
-        is_late = False
+        retries = rules.ALL_VERSIONS in changed
+        due, late, newest_copy = await self._find_work(set(changed), retries=retries)
+        for version_id in late:
+            assert newest_copy is not None
+            if await self._may_arrive_late(version_id, newest_copy):
+                await self._copy_again(newest_copy.version_id)
+            else:
+                del due[version_id]
+        for version_id in reversed(due):
+            await self._replicate(version_id, retries=retries)
+
+    async def _find_work(
+        self, unseen: set[bytes], *, retries: bool
+    ) -> tuple[dict[bytes, None], list[bytes], ObjectRecord | None]:
+        """Return the versions to visit, the missing ones below the newest copy, and that copy."""
+        due: dict[bytes, None] = {}
+        late: list[bytes] = []
+        newest_copy, is_deleted = None, None
         async with contextlib.aclosing(self._versions()) as versions:
             async for record in versions:
                 unseen.discard(record.version_id)
                 state = rules.state_of(record, self.destination)
-                step = self._rule(record) and rules.step_for(record, state, retries=retries)
+                step = self._step(record, retries=retries)
+                if is_deleted is None:  # A deleted object does not count as an existing one.
+                    is_deleted = record.is_marker and not self._rule(record)
                 # A destination without versioning has only the newest copy.
                 is_replaced = newest_copy is not None and state.version_id == UNVERSIONED
                 if state.version_id and newest_copy is None:
-                    newest_copy = record.version_id
-                    due.append(newest_copy)
-                elif step and not is_replaced:
-                    due.append(record.version_id)
-                    is_late |= step is Step.COPY and newest_copy is not None
+                    newest_copy, due[record.version_id] = record, None
+                    unseen = {other for other in unseen if retries or await self._needs_work(other)}
+                elif step and not is_replaced and (state.status or not is_deleted):
+                    due[record.version_id] = None
+                    late += [record.version_id] if step is Step.COPY and newest_copy else []
                 if state.status in {COMPLETED, FAILED} and not unseen:
                     break
-        if is_late and newest_copy is not None:
-            await self._copy_again(newest_copy)
-        for version_id in reversed(due):
-            await self._replicate(version_id, retries=retries)
+        return due, late, newest_copy
+
+    def _step(self, record: ObjectRecord, *, retries: bool) -> Step | None:
+        state = rules.state_of(record, self.destination)
+        return rules.step_for(record, state, retries=retries) if self._rule(record) else None
+
+    async def _needs_work(self, version_id: bytes) -> bool:
+        version = await self._read(version_id)
+        return bool(version and self._step(version.record, retries=False))
+
+    async def _may_arrive_late(self, version_id: bytes, newest_copy: ObjectRecord) -> bool:
+        """Return True if a version and then the newest copy can be sent. Otherwise, set a state."""
+        version, newest = await self._read(version_id), await self._read(newest_copy.version_id)
+        if version is None or newest is None:
+            return version is not None
+        state = rules.state_of(newest_copy, self.destination)
+        if state.version_id == UNVERSIONED and not newest_copy.is_marker:
+            await self._set(version_id, rules.state_after(version.record, COMPLETED, UNVERSIONED))
+            return False
+        reason = "it would hide a newer replica that no rule selects"
+        try:
+            await self.writer.check(version)
+            if rules.state_of(newest.record, self.destination).status != PENDING:
+                await self.writer.check(newest)
+            if self._rule(newest.record):
+                return True
+        except Unreplicable as error:
+            reason = error.message
+        await self.report(reason)
+        await self._set(version_id, rules.state_after(version.record, FAILED))
+        return False
 
     def _rule(self, record: ObjectRecord) -> Rule | None:
         rule = rules.rule_for(self.destination, self.where.name, record)

@@ -1,7 +1,7 @@
 """A bucket's replication rules, and the replication state in each of its versions. Pure.
 
 A version has one attribute for each destination. The commit of the version sets it to PENDING, so
-the versions themselves show what remains to be copied. A backlog only names keys to examine.
+the remaining work is recorded in the versions. A backlog only names keys to examine.
 
 Reference: Amazon S3 User Guide, "Replication configuration file elements".
 """
@@ -172,11 +172,11 @@ def without_states(
     attributes: Mapping[str, str], except_for: Sequence[Destination] = ()
 ) -> dict[str, str]:
     """Return a version's attributes with only the states of some destinations."""
-    kept = {destination.attribute for destination in except_for}
+    state_names = {destination.attribute for destination in except_for}
     return {
         name: value
         for name, value in attributes.items()
-        if name in kept or not name.startswith(STATE_PREFIX)
+        if name in state_names or not name.startswith(STATE_PREFIX)
     }
 
 
@@ -191,6 +191,14 @@ def select(bucket: Mapping[str, str], _where: ObjectName, change: ObjectChange) 
         if destination.attribute in record.attributes
         or any(rule.existing for rule in destination.rules if previous)
     ]
+
+
+def awaits_copy(bucket: Mapping[str, str], key: str, record: ObjectRecord) -> bool:
+    """Return True if an enabled rule has yet to copy a version, so that it must not expire."""
+    return any(
+        state_of(record, destination).status == PENDING and rule_for(destination, key, record)
+        for destination in configuration_of(bucket).destinations
+    )
 
 
 def status_headers(bucket: Mapping[str, str], record: ObjectRecord) -> list[tuple[str, str]]:

@@ -52,6 +52,7 @@ class Target(msgspec.Struct, frozen=True):
     issuer: Issuer
     master: bytes
     sealed: bytes
+    keeps_paths: bool = False  # The service is known not to treat `/a` or `b/../a` as the key `a`.
 
     def credentials(self, account: str, keys: KeyVersions) -> Account:
         """Decrypt the credentials, raising as `KeyVersions.unwrap` does."""
@@ -73,12 +74,20 @@ class ReplicationService(Protocol):
 
 
 def seal(
-    request: TargetRequest, account: str, issuer: Issuer, keys: KeyVersions, salt: bytes
+    request: TargetRequest,
+    account: str,
+    issuer: Issuer,
+    keys: KeyVersions,
+    salt: bytes,
+    *,
+    keeps_paths: bool = False,
 ) -> str:
     """Return the value of a target's attribute."""
     location = Location(**{name: getattr(request, name) for name in Location.__struct_fields__})
     packed = msgspec.json.encode([request.access_key, request.secret_key])
-    target = Target(location, issuer, *keys.wrap(packed, _binding(account, location), salt))
+    target = Target(
+        location, issuer, *keys.wrap(packed, _binding(account, location), salt), keeps_paths
+    )
     return msgspec.json.encode(target).decode()
 
 

@@ -109,6 +109,9 @@ _CONDITION_HEADERS = (b"x-amz-",)
 LISTING = "s3:ListBucket"
 KEY_ID = "s3:x-amz-server-side-encryption-aws-kms-key-id"
 
+# Marks a permission that S3 requires in addition to one that the request has already passed.
+SECONDARY = {"s3:secondarycheck": ("true",)}
+
 ConditionValues = Mapping[str, Sequence[str]]
 _Value = TypeVar("_Value")
 
@@ -172,7 +175,7 @@ async def _authorize_operation(call: Call, operation: str) -> None:
         }
     await require_addressed(call, action, version_id)
     if name == "PutObject" and b"x-amz-tagging" in call.headers:
-        await require_addressed(call, "s3:PutObjectTagging")
+        await require_addressed(call, "s3:PutObjectTagging", extra=SECONDARY)
     if name in WRITE_ACTIONS and reveals_object(call.headers):
         read = "s3:GetObject" if version_id is None else "s3:GetObjectVersion"
         await require_addressed(call, read, version_id)
@@ -254,19 +257,21 @@ async def require(
         is_read_only(action)
         and where.name
         and where.space == OBJECTS
-        and await _may_list(call, location, where)
+        and await _may_list(call, location, where, {})
         and await target.attributes() is None
     ):
         raise S3Error("NoSuchKey", fields=(("Key", where.name),))
     raise _denied()
 
 
-async def require_addressed(call: Call, action: str, version_id: bytes | None = None) -> None:
+async def require_addressed(
+    call: Call, action: str, version_id: bytes | None = None, extra: ConditionValues | None = None
+) -> None:
     """Authorize `action` on the addressed object or bucket, raising as `require` does.
 
     The result is recorded in `call.authorizations`.
     """
-    result = await require(call, action, call.location, call.snapshot(version_id))
+    result = await require(call, action, call.location, call.snapshot(version_id), extra)
     if result is not None:
         call.authorizations.append(result)
 
@@ -276,11 +281,15 @@ async def hide_if_missing(call: Call, location: BucketLocation, target: Snapshot
 
     A 404 would reveal which keys exist. Reference: Amazon S3 API, "GetObject", Permissions.
     """
-    if await target.attributes() is None and not await _may_list(call, location, target.where):
+    if await target.attributes() is None and not await _may_list(
+        call, location, target.where, SECONDARY
+    ):
         raise _denied()
 
 
-async def _may_list(call: Call, location: BucketLocation, where: ObjectName) -> bool:
+async def _may_list(
+    call: Call, location: BucketLocation, where: ObjectName, extra: ConditionValues
+) -> bool:
     """Return True if the caller may list the bucket with the key as the prefix."""
     if is_allowed_by_role(call.identity, location.account, LISTING) and not is_restricted(
         location.attributes
@@ -288,7 +297,7 @@ async def _may_list(call: Call, location: BucketLocation, where: ObjectName) -> 
         return True
 
     def context() -> ConditionValues:
-        return {**request_context(call), **LISTING_UNKNOWN, "s3:prefix": (where.name,)}
+        return {**request_context(call), **LISTING_UNKNOWN, **extra, "s3:prefix": (where.name,)}
 
     bucket = Snapshot(call.store, where._replace(name=""))
     return (

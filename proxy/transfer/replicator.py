@@ -35,7 +35,9 @@ from proxy.replication.key_sync import KeySync, Writer
 from proxy.replication.rules import Destination
 from proxy.s3.storage_class import PolicyByClass
 from store.changes.backlog import REPLICATION, SCAN, Address, Change
+from store.changes.delivery import Requeued
 from store.changes.recorder import ChangeRecorder
+from store.concurrent import map_concurrently
 from store.container import container_pins
 from store.master_keys import MasterKeys
 from store.record import ListQuery, ObjectName
@@ -46,6 +48,7 @@ KEY_CONCURRENCY = 8  # For one backlog.
 ACCOUNT_CONCURRENCY = 32  # Keys of one account in one process, which bounds their buffers.
 SCAN_ROWS, SCAN_BACKLOG_MAX = 500, 1000
 PROBE_TIMEOUT_S = 20.0
+PROBE_AGE_US = 30_000_000  # Older changes suggest an outage, in which reading them is futile.
 
 
 class Settings(NamedTuple):
@@ -95,7 +98,12 @@ class Replicator:
             return "the server is not an S3 service"
         request = replace(request, region=bucket.account.region)
         salt = self._env.random_bytes(SALT_BYTES)
-        sealed = targets.seal(request, account, issuer, self._masters.current(), salt)
+        # The request IDs of Ringstack, Ceph and Swift start with `tx`.
+        request_id, server = reply.headers.get("x-amz-request-id", ""), reply.headers.get("server")
+        keeps_paths = request_id.startswith("tx") or server == "AmazonS3"
+        sealed = targets.seal(
+            request, account, issuer, self._masters.current(), salt, keeps_paths=keeps_paths
+        )
         await self._store.update_account(account, {targets.PREFIX + name: sealed})
         return ""
 
@@ -112,6 +120,8 @@ class Replicator:
                     if destination.label == address.destination and destination.rules:
                         work = self._scan if address.consumer == SCAN else self._replicate
                         await work(address, destination, changes)
+        except Requeued:
+            raise
         except RingstackError as error:  # NotFound and Forbidden would drop the changes.
             raise Unavailable(error.code, error.message) from None
 
@@ -122,11 +132,12 @@ class Replicator:
         for change in changes:
             changed[change.key].add(change.payload)
         slots = self._slots.setdefault(address.account, asyncio.Semaphore(ACCOUNT_CONCURRENCY))
-        errors: list[RingstackError] = []
+        errors: dict[str, RingstackError] = {}
+        outages: list[RingstackError] = []
 
         # An error cancels no other upload, because a cancelled one could still arrive later.
         async def work(writer: Writer) -> None:
-            while changed and not errors:
+            while changed and not outages:
                 key, version_ids = changed.popitem()
                 where = ObjectName(address.account, address.container, key)
                 revisit, report = (
@@ -138,16 +149,30 @@ class Replicator:
                     async with slots:
                         await sync.run(version_ids)
                 except RingstackError as error:
-                    errors.append(error)
+                    errors[key] = error
+                    try:
+                        await writer.probe()
+                    except RingstackError as outage:
+                        outages.append(outage)
 
-        async with (
-            self._writer(address.account, destination) as writer,
-            asyncio.TaskGroup() as group,
-        ):
-            for _ in range(KEY_CONCURRENCY):
-                group.create_task(work(writer))
-        if errors:
-            raise errors[0]
+        async with self._writer(address.account, destination) as writer:
+            if self._env.wall_us() - changes[0].time_us > PROBE_AGE_US:
+                await writer.probe()
+            await map_concurrently([writer] * KEY_CONCURRENCY, work, concurrency=KEY_CONCURRENCY)
+        if outages:
+            raise outages[0]
+        if errors:  # These keys must not hold back the others.
+            again = {
+                (change.key, change.payload): change
+                for change in reversed(changes)
+                if change.key in errors
+            }
+            sequence = max(self._env.wall_us(), *(change.sequence + 1 for change in changes))
+            await self.changes.append(
+                address, [replace(change, sequence=sequence) for change in reversed(again.values())]
+            )
+            first = next(iter(errors.values()))
+            raise Requeued(first.code, first.message)
 
     @contextlib.asynccontextmanager
     async def _writer(self, account: str, destination: Destination) -> AsyncIterator[Writer]:
@@ -156,7 +181,9 @@ class Replicator:
 
         name = destination.name
         if not destination.is_target:
-            yield BucketWriter(self._env, self._store, name, self._quotas, self._settings.classes)
+            yield BucketWriter(
+                self._env, self._store, account, name, self._quotas, self._settings.classes
+            )
             return
         self._settings.effects.check("replication")
         target = targets.targets_of(await self._store.account_attributes(account)).get(name)
@@ -171,9 +198,7 @@ class Replicator:
         )
         endpoint = Endpoint(location.url, credentials, location.ca, self._settings.allow)
         async with contextlib.aclosing(S3Client(self._env, endpoint)) as client:
-            yield TargetWriter(
-                self._store, RemoteBucket(client, location.bucket), location.unencrypted
-            )
+            yield TargetWriter(self._store, RemoteBucket(client, location.bucket), target)
 
     async def _revisit(self, address: Address, keys: Sequence[str]) -> None:
         now_us = self._env.wall_us()
@@ -200,7 +225,7 @@ class Replicator:
         # A request absorbs equal requests until it is acknowledged, so it must list nothing itself.
         if all(change.sequence for change in changes):
             backlog = await self.changes.backlogs.status(keys_address)
-            if backlog and (backlog.error or backlog.count > SCAN_BACKLOG_MAX):
+            if backlog and backlog.count > SCAN_BACKLOG_MAX:
                 raise Unavailable("Busy", "the scan waits for earlier changes")
             query = ListQuery(marker=marker, limit=SCAN_ROWS)
             page = await self._store.list_versions(address.account, address.container, query)

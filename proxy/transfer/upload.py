@@ -140,12 +140,12 @@ async def read_mutable(
     bucket: RemoteBucket, key: str, version: Strings, headers: Strings | None = None
 ) -> Mutable:
     """Return the tags and locks of a version. `headers` are those of its GET, if there was one."""
-    # Not every service counts the tags in response to HEAD.
-    tags: list[tuple[str, str]] = []
-    if headers is None or headers.get("x-amz-tagging-count", "0") != "0":
-        reply = await bucket.call("GET", key, {**version, "tagging": ""})
-        for tag in parse_xml(reply.body).iter("{*}Tag"):
-            tags += [(tag.findtext("{*}Key") or "", tag.findtext("{*}Value") or "")]
+    # Not every service sends x-amz-tagging-count.
+    reply = await bucket.call("GET", key, {**version, "tagging": ""})
+    tags = [
+        (tag.findtext("{*}Key") or "", tag.findtext("{*}Value") or "")
+        for tag in parse_xml(reply.body).iter("{*}Tag")
+    ]
     headers = headers or (await bucket.call("HEAD", key, version)).headers
     return Mutable.of_headers(headers, tagging.encode(tags))
 

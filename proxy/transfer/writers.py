@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from core.env import Env
 from core.errors import Corrupt, Refused, Unavailable
@@ -20,6 +20,7 @@ from proxy.quota import QuotaExceeded, Quotas
 from proxy.replication import rules
 from proxy.replication.key_sync import UNVERSIONED, Unreplicable
 from proxy.replication.rules import Rule
+from proxy.replication.targets import Target
 from proxy.s3 import metadata, storage_class
 from proxy.s3.protocol import checksum
 from proxy.snapshot import Snapshot
@@ -33,6 +34,7 @@ from store.record import STORAGE_CLASS, Draft, ObjectRecord, StoredObject
 
 RETENTION_MARGIN_US = 10_000_000  # A retention that ends sooner may end during the request.
 VERSION_ID_CHARS_MAX = 1024
+T = TypeVar("T")
 MUTABLE_ATTRIBUTES = (versions.TAGS, *object_lock.KEYS)
 
 
@@ -52,11 +54,12 @@ async def _open(store: Store, version: StoredObject) -> _Body:
 
     async def permit(segment: Snapshot) -> None:
         account, container, name, _ = segment.where
-        is_own = container == f"{where.container}_segments" and (
-            not name or name.startswith(f"{where.name}/")
-        )
+        is_beside = container in {where.container + end for end in ("", "_segments", "+segments")}
         # The writer of a static manifest could read its segments, whose ETags it pins.
-        if account != where.account or not (is_own or large_objects.SLO in attributes):
+        is_own = large_objects.SLO in attributes or (
+            container != where.container and (not name or name.startswith(f"{where.name}/"))
+        )
+        if not (account == where.account and is_beside and is_own):
             text = f"the segments must be below {where.container}_segments/{where.name}/"
             raise Unreplicable("ForeignSegment", text)
 
@@ -76,27 +79,47 @@ def _local_errors() -> Iterator[None]:
         raise Unreplicable(error.code, error.message) from None
 
 
+async def _check_readable(store: Store, version: StoredObject) -> None:
+    if not version.record.is_marker:
+        with _local_errors():
+            body = await _open(store, version)
+            async for _ in body.read(0, body.size):
+                pass
+
+
 class TargetWriter(NamedTuple):
     """The writer for a bucket of another service."""
 
     store: Store
     bucket: RemoteBucket
-    unencrypted: bool
+    target: Target
+
+    async def probe(self) -> None:
+        await self.bucket.call("GET", query={"max-keys": "1"})
+
+    async def check(self, version: StoredObject) -> None:
+        await _check_readable(self.store, version)
 
     async def copy(self, version: StoredObject, rule: Rule) -> str:
+        segments = version.where.name.removesuffix("/").split("/")
+        if not (self.target.keeps_paths or {"", ".", ".."}.isdisjoint(segments)):
+            text = "the target could take an empty, . or .. segment for the path of another key"
+            raise Unreplicable("AmbiguousKey", text)
+        return await self._attempt(partial(self._copy, version, rule))
+
+    async def _copy(self, version: StoredObject, rule: Rule) -> str:
         key, record, headers = version.where.name, version.record, {rules.REPLICA_HEADER: "true"}
-        async with self._errors():
-            if record.is_marker:
-                await self.bucket.call("DELETE", key, headers=headers)
-                return UNVERSIONED
-            body = await _open(self.store, version)
-            headers |= self._headers(record, rule)
-            open_piece = partial(_open_piece, body)
-            if sizes := upload.part_sizes(body.size, [part.size for part in record.parts]):
-                reply = await upload.put_parts(self.bucket, key, headers, sizes, open_piece)
-            else:
-                async with open_piece(0, body.size) as piece:
-                    reply = await upload.put_piece(self.bucket, key, headers, piece)
+        if record.is_marker:
+            await self.bucket.call("DELETE", key, headers=headers)
+            return UNVERSIONED
+        body = await _open(self.store, version)
+        headers |= self._headers(record, rule)
+        open_piece = partial(_open_piece, body)
+        if sizes := upload.part_sizes(body.size, [part.size for part in record.parts]):
+            reply = await upload.put_parts(self.bucket, key, headers, sizes, open_piece)
+        else:
+            async with open_piece(0, body.size) as piece:
+                reply = await upload.put_piece(self.bucket, key, headers, piece)
         return reply.headers.get("x-amz-version-id", "")[:VERSION_ID_CHARS_MAX].strip()
 
     def _headers(self, record: ObjectRecord, rule: Rule) -> dict[str, str]:
@@ -114,31 +137,33 @@ class TargetWriter(NamedTuple):
         envelope = envelope_of(record.attributes)
         if envelope and envelope.kind == KMS and rule.kms_key:
             headers |= {upload.SSE: KMS, upload.KMS_KEY: rule.kms_key}
-        elif envelope and not self.unencrypted:
+        elif envelope and not self.target.location.unencrypted:
             headers[upload.SSE] = AES256
         soon_us = self.bucket.client.env.wall_us() + RETENTION_MARGIN_US
         return headers | Mutable.of(record.attributes).at(soon_us).headers()
 
     async def update(self, version: StoredObject, version_id: str) -> None:
+        await self._attempt(partial(self._update, version, version_id))
+
+    async def _update(self, version: StoredObject, version_id: str) -> None:
         key, new = version.where.name, Mutable.of(version.record.attributes)
         query = {} if version_id == UNVERSIONED else {"versionId": version_id}
-        async with self._errors():
-            old = await upload.read_mutable(self.bucket, key, query)
-            if new.until_us < old.until_us:  # The target may have a longer default retention.
-                new = new._replace(mode=old.mode, until_us=old.until_us)
-            await upload.update_mutable(self.bucket, key, query, old, new)
+        old = await upload.read_mutable(self.bucket, key, query)
+        if new.until_us < old.until_us:  # The target may have a longer default retention.
+            new = new._replace(mode=old.mode, until_us=old.until_us)
+        await upload.update_mutable(self.bucket, key, query, old, new)
 
-    @contextlib.asynccontextmanager
-    async def _errors(self) -> AsyncIterator[None]:
-        """Attribute a rejection to the version only if the target accepts other requests."""
+    async def _attempt(self, write: Callable[[], Awaitable[T]]) -> T:
+        """Attribute a rejection to the version only if it recurs while the target is working."""
+        with contextlib.suppress(Rejected), _local_errors():
+            return await write()
+        await self.probe()
         try:
             with _local_errors():
-                yield
+                return await write()
         except Rejected as error:
-            is_transient = error.code in {"BadDigest", "IncompleteBody", "NoSuchUpload"}
-            if is_transient or "quota" in error.message.lower():
+            if "quota" in error.message.lower():
                 raise
-            await self.bucket.call("GET", query={"max-keys": "1"})
             raise Unreplicable(error.code, f"the target returned {error.message}") from None
 
 
@@ -166,32 +191,42 @@ class BucketWriter(NamedTuple):
 
     env: Env
     store: EncryptedStore
+    account: str
     name: str
     quotas: Quotas
     classes: storage_class.PolicyByClass
 
-    async def _check(self, version: StoredObject) -> None:
-        bucket = await self.store.container_attributes(version.where.account, self.name)
+    async def probe(self) -> None:
+        bucket = await self.store.container_attributes(self.account, self.name)
         if bucket.get(versions.ATTRIBUTE) != versions.ENABLED:
-            raise Unavailable(
-                "NotVersioned", f"the bucket {self.name} must have versioning enabled"
-            )
+            raise Unavailable("NotVersioned", f"the bucket {self.name} needs versioning")
+
+    async def check(self, version: StoredObject) -> None:
+        await _check_readable(self.store, version)
+
+    async def _check_bucket(self, version: StoredObject) -> None:
+        await self.probe()
+        bucket = await self.store.container_attributes(self.account, self.name)
         if (
             object_lock.lock_attributes(version.record.attributes)
             and object_lock.BUCKET not in bucket
         ):
-            raise Unavailable(
-                "NoObjectLock", f"the bucket {self.name} must have Object Lock enabled"
-            )
+            raise Unavailable("NoObjectLock", f"the bucket {self.name} needs Object Lock")
 
     async def copy(self, version: StoredObject, rule: Rule) -> str:
-        await self._check(version)
+        await self._check_bucket(version)
         record, where = version.record, version.where._replace(container=self.name)
-        kept = ("meta:", "header:", checksum.ATTRIBUTE_PREFIX, metadata.REDIRECT, STORAGE_CLASS)
+        copied_prefixes = (
+            "meta:",
+            "header:",
+            checksum.ATTRIBUTE_PREFIX,
+            metadata.REDIRECT,
+            STORAGE_CLASS,
+        )
         attributes = {
             name: value
             for name, value in record.attributes.items()
-            if name.startswith(kept) or name in MUTABLE_ATTRIBUTES
+            if name.startswith(copied_prefixes) or name in MUTABLE_ATTRIBUTES
         }
         attributes[rules.REPLICA] = "true"
         if record.is_marker:
@@ -219,7 +254,7 @@ class BucketWriter(NamedTuple):
         return replica.record.version_id.hex()
 
     async def update(self, version: StoredObject, version_id: str) -> None:
-        await self._check(version)
+        await self._check_bucket(version)
         source = version.record.attributes
 
         def change(record: ObjectRecord) -> Draft:

@@ -207,20 +207,19 @@ async def poll_until(poll: Callable[[], Awaitable[T | None]], what: str, timeout
         await asyncio.sleep(POLL_INTERVAL_S)
 
 
-async def ensure_access_key(cloud: OpenStack, stored_access_key: str) -> tuple[str, str]:
+async def ensure_access_key(
+    cloud: OpenStack, stored_access_key: str, project_id: str = ""
+) -> tuple[str, str]:
     """Return an S3 key pair of the administrator, preferring the stored key.
 
-    A new pair is created if the administrator has none.
+    A new pair is created if the administrator has none for the project, by default its own.
     """
+    project_id = project_id or cloud.project_id
     path = f"/identity/v3/users/{cloud.administrator.user_id}/credentials/OS-EC2"
     listed = (await cloud.call("GET", path))["credentials"]
-    project_keys = [
-        credential for credential in listed if credential["tenant_id"] == cloud.project_id
-    ]
+    project_keys = [credential for credential in listed if credential["tenant_id"] == project_id]
     if not project_keys:
-        project_keys = [
-            (await cloud.call("POST", path, {"tenant_id": cloud.project_id}))["credential"]
-        ]
+        project_keys = [(await cloud.call("POST", path, {"tenant_id": project_id}))["credential"]]
     chosen = min(
         project_keys,
         key=lambda credential: (credential["access"] != stored_access_key, credential["access"]),

@@ -36,14 +36,16 @@ async def project_storage(
     cloud = OpenStack(installation)
     await cloud.log_in()
     project_id = await _find_project(cloud, project) if project else cloud.project_id
-    async with contextlib.AsyncExitStack() as stack:
-        if project_id == cloud.project_id:
-            keys = await ensure_access_key(cloud, installation.secrets().access_key)
-        else:
-            keys = await stack.enter_async_context(_temporary_key(cloud, project_id))
-        endpoint = Endpoint(local_url(config, config.object_port), Account(*keys, config.region))
-        client = S3Client(RealEnv(), endpoint, {"x-amz-expected-bucket-owner": project_id})
-        stack.push_async_callback(client.aclose)
+    for name in ("admin", RESELLER_ROLE) if project_id != cloud.project_id else ():
+        if role := await cloud.find_by_name(f"{V3}/roles", "roles", name):
+            user_id = cloud.administrator.user_id
+            await cloud.call(
+                "PUT", f"{V3}/projects/{project_id}/users/{user_id}/roles/{role['id']}"
+            )
+    keys = await ensure_access_key(cloud, installation.secrets().access_key, project_id)
+    endpoint = Endpoint(local_url(config, config.object_port), Account(*keys, config.region))
+    client = S3Client(RealEnv(), endpoint, {"x-amz-expected-bucket-owner": project_id})
+    async with contextlib.aclosing(client):
         yield ProjectStorage(cloud, project_id, client)
 
 
@@ -56,19 +58,3 @@ async def _find_project(cloud: OpenStack, name: str) -> str:
         text = f"{len(matches)} projects have the name {name!r}: see `openstack project list`"
         raise NotFound("NoProject", text)
     return str(matches[0]["id"])
-
-
-@contextlib.asynccontextmanager
-async def _temporary_key(cloud: OpenStack, project_id: str) -> AsyncIterator[tuple[str, str]]:
-    """Yield a key for another project. The roles remain, because other commands may use them."""
-    user = f"users/{cloud.administrator.user_id}"
-    for name in ("admin", RESELLER_ROLE):
-        if role := await cloud.find_by_name(f"{V3}/roles", "roles", name):
-            await cloud.call("PUT", f"{V3}/projects/{project_id}/{user}/roles/{role['id']}")
-    path = f"{V3}/{user}/credentials/OS-EC2"
-    key = (await cloud.call("POST", path, {"tenant_id": project_id}))["credential"]
-    try:
-        yield key["access"], key["secret"]
-    finally:
-        await cloud.log_in()  # The token may have expired.
-        await cloud.call("DELETE", f"{path}/{key['access']}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import re
 from functools import partial
 
 from lxml import etree
@@ -22,9 +23,8 @@ from ringstack.importer.report import Options, Report
 from ringstack.importer.version_copy import Source, kms_key_name
 
 REQUIRED = ("versioning", "object-lock")
-EARLY = (*REQUIRED, "encryption", "tagging", "cors", "website", "publicAccessBlock")
-# Lifecycle rules must not see a partial history, and a policy may deny the import's own requests.
-LATE = ("lifecycle", "policy")
+EARLY = (*REQUIRED, "encryption", "tagging", "cors", "website", "publicAccessBlock", "policy")
+LATE = ("lifecycle",)  # Lifecycle rules must not see a partial history.
 # The settings that refer to resources of the source, each with the element that shows its use.
 NOT_IMPORTED = {"notification": "Event", "replication": "Bucket", "logging": "TargetBucket"}
 DOCUMENT_BYTES_MAX = 2 * MIB
@@ -57,7 +57,7 @@ def _canonical(document: bytes) -> str:
 
 
 class BucketImport:
-    """One run for one bucket."""
+    """One run for one bucket. `user_id` is the user that writes to the destination."""
 
     def __init__(
         self,
@@ -66,7 +66,9 @@ class BucketImport:
         journal: Journal,
         options: Options,
         report: Report,
+        user_id: str,
     ) -> None:
+        self._user_id = user_id
         self._source, self._destination, self._journal = source, destination, journal
         self._options, self._report, self._name = options, report, source.name
         self._exists = self._is_minio = False
@@ -74,19 +76,21 @@ class BucketImport:
     async def run(self, *, exists: bool) -> None:
         """Import the bucket, or raise RingstackError. `exists` describes the destination."""
         server = (await self._source.probe()).headers
-        # A reverse proxy may replace the first header.
-        self._is_minio = (
-            server.get("server", "").startswith("MinIO") or "x-ratelimit-limit" in server
+        # A reverse proxy may replace the Server header, but not MinIO's form of request IDs.
+        ids = f"{server.get('x-amz-request-id')} {server.get('x-amz-id-2')}"
+        self._is_minio = server.get("server", "").startswith("MinIO") or bool(
+            re.fullmatch(r"[0-9A-F]{16} [0-9a-f]{64}", ids)
         )
         if self._is_minio:
-            text = (
-                "it never lists a key a/b while the object a exists, so such keys are not imported"
-            )
+            text = "it hides a key a/b below an object a: see 'Hidden keys' in the import guide"
             self._report.note("MinIO", text)
         versioned = bool(text_in(await read_setting(self._source, "versioning"), "Status"))
         await self._create(exists=exists)
         await self._copy_settings(EARLY)
-        source = Source(self._source, versioned=versioned, is_minio=self._is_minio)
+        has_locks = bool(await read_setting(self._source, "object-lock"))
+        source = Source(
+            self._source, versioned=versioned, has_locks=has_locks, is_minio=self._is_minio
+        )
         objects = ObjectImport(
             source, self._destination, self._journal, self._options, self._report
         )
@@ -101,6 +105,8 @@ class BucketImport:
                 await self._destination.call("PUT")
         self._exists = exists or not self._options.dry_run
         if not exists or self._options.overwrite or not await anext(list_pages(self._destination)):
+            if exists and not self._journal.facts(OWNED):
+                self._report.note(self._name, "the existing bucket gets the source's settings")
             self._journal.set_facts(OWNED, "")
 
     async def _copy_settings(self, names: tuple[str, ...]) -> None:
@@ -120,7 +126,8 @@ class BucketImport:
                     )
             except Refused as error:
                 # Without these, objects would lose their protection or become public.
-                if name in {*REQUIRED, "publicAccessBlock"}:
+                has_old_policy = name == "policy" and any(self._journal.facts(name))
+                if has_old_policy or name in {*REQUIRED, "publicAccessBlock"}:
                     raise Refused(error.code, f"{name}: {error.message}") from None
                 self._report.problem(self._name, f"{name}: {error.message}")
 
@@ -129,15 +136,20 @@ class BucketImport:
         journal, desired = self._journal, _canonical(document)
         if journal.facts(f"source {name}") == [desired] or not self._exists:
             return
-        current, own = _canonical(await read_setting(self._destination, name)), journal.facts(name)
-        if not desired and (name in REQUIRED or current not in own):
-            if current and name in LATE:
+        current, imported = (
+            _canonical(await read_setting(self._destination, name)),
+            journal.facts(name),
+        )
+        if not desired and (name in REQUIRED or current not in imported):
+            if current and name in {"lifecycle", "policy"}:
                 self._report.problem(
                     self._name, f"the destination's own {name} applies to the imported objects"
                 )
             return
         if current != desired:
-            if not (self._options.overwrite or (journal.facts(OWNED) and current in {"", *own})):
+            if not (
+                self._options.overwrite or (journal.facts(OWNED) and current in {"", *imported})
+            ):
                 text = "the existing bucket has another setting: pass --overwrite to replace it"
                 raise Conflict("OtherSetting", text)
             if self._options.dry_run:
@@ -159,7 +171,7 @@ class BucketImport:
 
         if name == "policy":
             return policies.bucket_policy(
-                document, self._name, problem, is_minio=self._is_minio
+                document, self._name, problem, is_minio=self._is_minio, importer_id=self._user_id
             ).encode()
         root = parse_xml(document)
         for node in root.iter("{*}KMSMasterKeyID"):

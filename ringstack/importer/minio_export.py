@@ -15,7 +15,6 @@ import msgspec
 
 from core.aws.identity_policy import combine_policies
 from core.aws.policy import S3_ARN_PREFIX
-from core.aws.s3_signature import Account
 from core.decoding import DECODE_ERRORS
 from core.errors import Refused
 from core.timestamps import format_seconds, parse_time
@@ -84,12 +83,12 @@ def read_export(archive: bytes) -> Export:
 
 
 def users_of(
-    export: Export, source: Account, other_buckets: Sequence[str], report: Report, *, root_key: bool
+    export: Export, root: Key | None, other_buckets: Sequence[str], report: Report
 ) -> dict[str, User]:
     """Return the users by name, and report those that cannot be kept.
 
-    `source` has the import's own credentials, which identify MinIO's root user if the export lacks
-    them. `root_key` imports them too. No user gets access to `other_buckets`.
+    The export lacks MinIO's `root` user. Its own key is imported only if it has a secret. No user
+    gets access to `other_buckets`.
     """
     arns = [
         f"{S3_ARN_PREFIX}{name.replace('$', '${$}')}{suffix}"
@@ -97,20 +96,16 @@ def users_of(
         for suffix in ("", "/*")
     ]
     denial = [{"Effect": "Deny", "Action": "s3:*", "Resource": arns}] if arns else []
-    limits = _named("limits", [policies.NO_ACLS, *denial])
-    entries, root = dict(export.users), source.access_key
-    if root in entries or root in export.svcaccts:
-        root = ""
-    if root and (root_key or any(key.parent == root for key in export.svcaccts.values())):
-        entries[root] = _Entry("enabled", source.secret_key if root_key else "")
-    elif root_key:
-        report.problem("--root-key", "the source's credentials are not those of MinIO's root user")
+    limits = _managed_policy("limits", [policies.NO_ACLS, policies.NO_SECONDARY_CHECKS, *denial])
+    entries = dict(export.users)
+    if root and (root.secret or any(key.parent == root.access for key in export.svcaccts.values())):
+        entries[root.access] = _Entry("enabled", root.secret)
     users = {}
     for name, entry in entries.items():
         try:
             granted = (
-                _named("root", [{"Effect": "Allow", **policies.EVERYTHING}])
-                if name == root
+                _managed_policy("root", [{"Effect": "Allow", **policies.EVERYTHING}])
+                if root and name == root.access
                 else _policies_of(export, name, report)
             )
             user = User(limits | granted, _keys_of(export, name, entry, report))
@@ -132,7 +127,7 @@ def users_of(
     return users
 
 
-def _named(name: str, statements: Sequence[Any]) -> dict[str, str]:
+def _managed_policy(name: str, statements: Sequence[Any]) -> dict[str, str]:
     text = policies.document_of(statements)
     digest = hashlib.sha256(text.encode()).hexdigest()[:12]
     return (
@@ -146,7 +141,7 @@ def _policies_of(export: Export, user: str, report: Report) -> dict[str, str]:
         report.note(f"user {user}", "as in MinIO, a member of a disabled group has no permissions")
         return {}
     mappings = [export.user_mappings.get(user), *map(export.group_mappings.get, groups)]
-    named: dict[str, str] = {}
+    documents: dict[str, str] = {}
     for name in {
         name.strip() for mapping in mappings if mapping for name in mapping.policy.split(",")
     } - {""}:
@@ -155,8 +150,8 @@ def _policies_of(export: Export, user: str, report: Report) -> dict[str, str]:
         if re.search(r"'(admin|kms|sts):", str(export.policies[name])):
             report.note(f"policy {name}", "only its S3 actions are imported")
         warn = partial(report.problem, f"policy {name} of user {user}")
-        named |= _named(name, policies.from_minio(export.policies[name], warn))
-    return named
+        documents |= _managed_policy(name, policies.from_minio(export.policies[name], warn))
+    return documents
 
 
 def _keys_of(export: Export, user: str, entry: _Entry, report: Report) -> set[Key]:
@@ -177,6 +172,7 @@ def _keys_of(export: Export, user: str, entry: _Entry, report: Report) -> set[Ke
             if not limit:
                 report.note(f"key {access}", "its own policy allows no S3 action")
                 limit = [{"Effect": "Deny", **policies.EVERYTHING}]
+            limit.append(policies.NO_SECONDARY_CHECKS)
         if (end_us := parse_time(key.expiration or "1970-01-01")) is None or end_us > 0:
             expired = {"DateGreaterThanEquals": {"aws:CurrentTime": format_seconds(end_us or 0)}}
             limit = limit or [{"Effect": "Allow", **policies.EVERYTHING}]

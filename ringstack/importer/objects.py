@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 from collections.abc import Iterator
+from functools import partial
 
 from core.errors import Conflict, Refused, RingstackError, Unavailable
 from core.limits import OBJECT_NAME_BYTES_MAX
@@ -14,7 +15,7 @@ from proxy.transfer import upload
 from proxy.transfer.client import Rejected, RemoteBucket
 from ringstack.importer.journal import Journal
 from ringstack.importer.listing import encode_mutable, list_pages, with_retries
-from ringstack.importer.plan import NULL, Version, plan_key
+from ringstack.importer.plan import NULL, Plan, Version, plan_key
 from ringstack.importer.report import Options, Report
 from ringstack.importer.version_copy import Source, VersionCopier
 from store.concurrent import map_concurrently
@@ -83,6 +84,8 @@ class ObjectImport:
                     )
                 else:
                     storable.append(version)
+            if sample := next((version for version in storable if not version.is_marker), None):
+                await with_retries(partial(source.check_permissions, sample))
             self._journal.add(storable, is_source=True)
             self._counts["listed"] += len(page)
 
@@ -141,44 +144,55 @@ class ObjectImport:
     async def _reconcile(
         self, source: list[Version], former: list[Version], copies: list[Version]
     ) -> None:
-        options, plan = self._options, plan_key(source, former, copies)
-        if plan.has_conflict and not (options.overwrite and plan.new):
-            remedy = (
-                "pass --overwrite to replace it" if plan.new else "it remains the current version"
-            )
-            raise Conflict(
-                "Exists", f"the destination has an object that was not imported: {remedy}"
-            )
-        if plan.gaps and options.overwrite and not plan.has_conflict:
-            later = set(source[source.index(plan.gaps[0]) :])
-            await self._remove_all([pair for pair in plan.equal if pair[0] in later], copies)
-            plan = plan_key(source, former, copies)
-        for version in plan.gaps:
-            self._problem(
-                version, "only newer versions are imported: --overwrite rebuilds the history"
-            )
+        options, plan = self._options, await self._plan(source, former, copies)
         for version, copy in plan.equal:
             await self._update(version, copy)
         for version in plan.new:
-            if new_copy := await self._add(version, copies):
-                plan.equal.extend([] if options.dry_run else [(version, new_copy)])
+            if (new_copy := await self._add(version, copies)) and not options.dry_run:
+                plan.equal.append((version, new_copy))
         for version, copy in plan.deleted:
-            # A listing can omit versions while the source is being written.
-            if options.delete and not await self._source.has(version):
+            if not options.delete:
+                self._counts["no longer listed"] += 1
+            elif await self._source.has(version):
+                self._problem(version, "the source hides it from listings, so it may be outdated")
+            else:
                 await self._remove(copy, copies)
                 self._counts["deleted"] += 1
-            else:
-                self._counts["no longer listed"] += 1
-        for version in (
-            set(former) - {pair[0] for pair in plan_key([], former, copies).deleted}
-            if former
-            else ()
-        ):
-            self._journal.forget(version)
+        if former:
+            with_copies = {version for version, _ in plan_key([], former, copies).deleted}
+            for version in set(former) - with_copies:
+                self._journal.forget(version)
         for version, copy in plan.equal if options.verify else ():
             if not version.is_marker:
                 await self._copier.verify(version, copy)
-                self._counts["verified"] += 1
+            self._counts["verified"] += 1
+
+    async def _plan(
+        self, source: list[Version], former: list[Version], copies: list[Version]
+    ) -> Plan:
+        """Plan a key. Its obstacles are reported, or removed if --overwrite allows that."""
+        overwrite, plan = self._options.overwrite, plan_key(source, former, copies)
+        while overwrite and plan.has_conflict and not plan.new and copies[-1].is_marker:
+            await self._remove(copies[-1], copies)
+            plan = plan_key(source, former, copies)
+        if plan.has_conflict and not (overwrite and plan.new):
+            kind = "a delete marker" if copies[-1].is_marker else "an object"
+            is_replaceable = plan.new or copies[-1].is_marker
+            remedy = "pass --overwrite to replace it" if is_replaceable else "it remains current"
+            raise Conflict("Exists", f"the destination has {kind} that was not imported: {remedy}")
+        for gap in plan.gaps:
+            try:
+                if not gap.is_marker:
+                    await self._copier.inspect(gap)
+            except Refused as error:
+                self._problem(gap, error.message)
+                continue
+            if overwrite and not plan.has_conflict:
+                later = set(source[source.index(gap) :])
+                await self._remove_all([pair for pair in plan.equal if pair[0] in later], copies)
+                return plan_key(source, former, copies)
+            self._problem(gap, "only newer versions are imported: --overwrite rebuilds the history")
+        return plan
 
     async def _add(self, version: Version, copies: list[Version]) -> Version | None:
         try:

@@ -100,6 +100,6 @@ def plan_key(
         deleted = [pair for pair in deleted if pair[1].id != NULL]
     is_hidden = bool(source and destination) and destination[-1] in copies.values()
     # The lifecycle rules of both services may have expired the same object.
-    if is_hidden and destination[-1].is_marker and source[-1].is_marker:
+    if is_hidden and destination[-1].is_marker and (new or source[-1].is_marker):
         is_hidden = False
     return Plan(equal, new, gaps, deleted, is_hidden or (replaces_null and "" in copies))

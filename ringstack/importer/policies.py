@@ -48,6 +48,18 @@ NO_ACLS = {
     "Resource": "*",
     "Condition": {"StringNotEquals": {"s3:x-amz-acl": "private"}},
 }
+# MinIO needs no further permission to upload or copy tags, or to return 404 for a missing key.
+NO_SECONDARY_CHECKS = {
+    "Effect": "Allow",
+    "Action": [
+        "s3:GetObjectTagging",
+        "s3:GetObjectVersionTagging",
+        "s3:ListBucket",
+        "s3:PutObjectTagging",
+    ],
+    "Resource": "*",
+    "Condition": {"Bool": {"s3:SecondaryCheck": "true"}},
+}
 # The condition keys that have the same values in both services.
 SAME_KEYS = (
     *("aws:currenttime", "aws:epochtime", "aws:referer", "aws:securetransport", "aws:sourceip"),
@@ -116,10 +128,16 @@ def _actions(original: JsonObject, *, denies: bool) -> set[str]:
         return names | ({"s3:GetObject"} if "s3:GetObjectVersion" in _as_list(patterns) else set())
 
     default = "s3:*" if original.get("NotAction") else None
-    named = matching(original.get("Action") or default) - matching(original.get("NotAction"))
-    own = named if denies else named & {"s3:ListBucketVersions"}
+    minio_actions = matching(original.get("Action") or default) - matching(
+        original.get("NotAction")
+    )
+    if denies and not minio_actions.isdisjoint({"s3:GetBucketPolicy", "s3:PutBucketPolicy"}):
+        minio_actions |= matching_actions("s3:*Object*Acl")
+    direct_actions = minio_actions if denies else minio_actions & {"s3:ListBucketVersions"}
     return {
-        action for action in ACTIONS if GOVERNED_BY.get(action, action) in named or action in own
+        action
+        for action in ACTIONS
+        if GOVERNED_BY.get(action, action) in minio_actions or action in direct_actions
     }
 
 
@@ -169,8 +187,13 @@ def _error_in(statement: JsonObject, bucket: str = "") -> str:
     return ""
 
 
-def bucket_policy(text: bytes, bucket: str, warn: Warn, *, is_minio: bool) -> str:
-    """Return the translation of a bucket policy, which may be empty. Raise Refused if invalid."""
+def bucket_policy(
+    text: bytes, bucket: str, warn: Warn, *, is_minio: bool, importer_id: str = ""
+) -> str:
+    """Return the translation of a bucket policy, which may be empty. Raise Refused if invalid.
+
+    No Deny applies to the user `importer_id`, because it would block the next run.
+    """
     try:
         document = json.loads(text)
         originals = [dict(statement) for statement in _as_list(document["Statement"])]
@@ -196,6 +219,11 @@ def bucket_policy(text: bytes, bucket: str, warn: Warn, *, is_minio: bool) -> st
             ):
                 error = "its condition describes principals of the source"
             if not error:
+                if denies and not is_minio:
+                    clauses = statement.setdefault("Condition", {}).setdefault(
+                        "StringNotEquals", {}
+                    )
+                    clauses["aws:userid"] = importer_id
                 statements.append(statement)
                 continue
             may_allow &= not denies

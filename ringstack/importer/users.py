@@ -12,13 +12,30 @@ from typing import Any
 from urllib.parse import unquote, urlencode
 
 from core.errors import Conflict, Refused
+from core.http.client import BODY_BYTES_MAX
 from core.json_types import JsonObject
 from proxy.transfer.client import Rejected, RemoteBucket, S3Client, parse_xml
+from ringstack.importer import policies
 from ringstack.importer.minio_export import Key, User
 from ringstack.importer.report import Report
 
 CREDENTIALS = "/identity/v3/credentials"
 PAGE_BYTES_MAX = 4 << 20
+
+
+async def has_root_access(source: S3Client) -> bool:
+    """Return True if MinIO confirms that the import's key is a user that may do everything."""
+    admin = RemoteBucket(source, "minio")
+    try:
+        reply = await admin.call("GET", "admin/v3/accountinfo", size_max=BODY_BYTES_MAX)
+    except Rejected:
+        return False
+    account = reply.json() or {}
+    statements = policies.from_minio(account.get("Policy") or {}, lambda _: None)
+    everything = policies.from_minio(
+        {"Statement": {"Effect": "Allow", **policies.EVERYTHING}}, lambda _: None
+    )
+    return account.get("AccountName") == source.account.access_key and statements == everything
 
 
 class UserImport:

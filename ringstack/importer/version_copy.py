@@ -32,9 +32,21 @@ _ETAG = re.compile(r"[0-9a-f]{32}(?:-([0-9]{1,5}))?")
 class Source:
     """A source bucket, and the features that its service has shown."""
 
-    def __init__(self, bucket: RemoteBucket, *, versioned: bool, is_minio: bool) -> None:
+    def __init__(
+        self, bucket: RemoteBucket, *, versioned: bool, has_locks: bool, is_minio: bool
+    ) -> None:
         self.bucket, self.versioned, self.is_minio = bucket, versioned, is_minio
-        self._has_tagging = True
+        self._has_tagging, self._has_locks = True, has_locks
+
+    async def check_permissions(self, version: Version) -> None:
+        """Raise Refused if the key may not read tags and locks, which a GET would silently omit."""
+        for name in ("tagging", "retention", "legal-hold") if self._has_locks else ("tagging",):
+            try:
+                await self.bucket.call("GET", version.key, {**self.query(version), name: ""})
+            except Rejected as error:
+                if error.code == "AccessDenied":
+                    text = f"the source's key may not read the {name} of {version.key!r}"
+                    raise Refused(error.code, text) from None
 
     def query(self, version: Version) -> Strings:
         """Return the query that selects a version."""
@@ -135,7 +147,7 @@ class VersionCopier:
         headers, mutable = {provenance.ORIGINAL.decode(): original}, Mutable()
         if self._options.dry_run:
             if not version.is_marker:
-                await self._inspect(version)
+                await self.inspect(version)
             self._report.counts["bytes"] += version.size
             return version, mutable
         if version.is_marker:
@@ -152,7 +164,7 @@ class VersionCopier:
         original = await self._source.part_sizes(version, count) if count and version.size else ()
         checks = match is not None and not self._options.ignore_etags
         if sizes := upload.part_sizes(version.size, original):
-            described, mutable = await self._inspect(version)
+            described, mutable = await self.inspect(version)
             # The ETag of an encrypted multipart object does not derive from its plaintext.
             checks = checks and sizes == original and SSE not in described
             reply = await upload.put_parts(
@@ -184,7 +196,7 @@ class VersionCopier:
             self._note("some ETags are not checksums, so only --verify checks those objects")
         return reply.headers, mutable
 
-    async def _inspect(self, version: Version) -> tuple[dict[str, str], Mutable]:
+    async def inspect(self, version: Version) -> tuple[dict[str, str], Mutable]:
         """Describe a version through a GET, because the errors of HEAD have no reason."""
         async with self._source.open(version, {"range": "bytes=0-0"} if version.size else {}) as (
             response,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from collections.abc import Mapping, Sequence
 from typing import Protocol
@@ -11,7 +12,7 @@ from weakref import WeakValueDictionary
 from msgspec.structs import replace
 
 from core.env import Env
-from core.errors import Forbidden, NotFound, RingstackError
+from core.errors import Forbidden, NotFound, RingstackError, Unavailable
 from store.changes import backlog as backlogs
 from store.changes.backlog import Address, Backlog, BacklogStatus, Change
 from store.changes.backlog_store import BacklogStore
@@ -19,8 +20,12 @@ from store.changes.backlog_store import BacklogStore
 log = logging.getLogger("ringstack.changes")
 
 BATCH_CHANGES = 100
-ACCOUNT_CONCURRENCY = 16  # Batches of one account that a process delivers at a time.
+ACCOUNT_CONCURRENCY = 16  # Batches of one account and consumer that a process delivers at a time.
 RENEW_S = backlogs.LEASE_US / 3e6
+
+
+class Requeued(Unavailable):
+    """A partial failure, after which the receiver has appended the failed changes again."""
 
 
 class Receiver(Protocol):
@@ -32,6 +37,7 @@ class Receiver(Protocol):
         Raises:
             NotFound: The destination does not exist. The changes are dropped.
             Forbidden: The destination denies the container. The changes are dropped.
+            Requeued: The changes are acknowledged, and the next delivery is delayed.
             RingstackError: The delivery failed for any other reason, and is repeated.
         """
         ...
@@ -48,7 +54,7 @@ class Delivery:
         self._process = process
         self._receivers = receivers
         self._requested: set[Address] = set()
-        self._slots: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._slots: WeakValueDictionary[tuple[str, str], asyncio.Semaphore] = WeakValueDictionary()
         self.tasks: dict[Address, asyncio.Task[None]] = {}
 
     def start(self, backlog: Backlog | BacklogStatus) -> None:
@@ -81,11 +87,14 @@ class Delivery:
         return backlogs.leased(backlog, self._process, self._env.wall_us())
 
     async def _deliver_all(self, address: Address) -> None:
-        slots = self._slots.setdefault(address.account, asyncio.Semaphore(ACCOUNT_CONCURRENCY))
+        slots = self._slots.setdefault(
+            (address.account, address.consumer), asyncio.Semaphore(ACCOUNT_CONCURRENCY)
+        )
         async with slots:
             backlog = await self._store.update(address, self._leased)
         # After a failure, the destination may have room for only a few changes.
-        limit = 1 if backlog is not None and backlog.error else BATCH_CHANGES
+        is_cautious = backlog and backlog.error and address.consumer != backlogs.REPLICATION
+        limit = 1 if is_cautious else BATCH_CHANGES
         while backlog is not None and backlog.holder == self._process:
             async with slots:
                 backlog = await self._deliver_oldest(backlog, limit)
@@ -99,6 +108,15 @@ class Delivery:
         try:
             if changes:
                 await self._send(address, changes)
+        except Requeued as error:
+            message, end = error.message, source.position + count
+            await self._store.update(
+                address, lambda backlog: backlogs.acknowledged(backlog, source.id, end)
+            )
+            now_us = self._env.wall_us()
+            return await self._store.update(
+                address, lambda backlog: backlogs.postponed(backlog, message, now_us)
+            )
         except (NotFound, Forbidden) as error:
             drop_reason = error.message
         except RingstackError as error:
@@ -123,7 +141,9 @@ class Delivery:
         sending = asyncio.create_task(self._receivers[address.consumer].deliver(address, changes))
         try:
             while not (await asyncio.wait([sending], timeout=RENEW_S))[0]:
-                await self._store.update(address, self._leased)
+                # A cancelled request could still arrive, after those of the next lease.
+                with contextlib.suppress(Unavailable):
+                    await self._store.update(address, self._leased)
             sending.result()
         finally:
             sending.cancel()

@@ -48,6 +48,9 @@ class World:
         for _ in range(self.random.choice((0, 1, 2, 5, 40))):
             await asyncio.sleep(0)
 
+    async def check(self, _version) -> None:
+        await self.stall()
+
     async def copy(self, version, _rule) -> str:
         await self.stall()
         if self.random.random() < 0.1:

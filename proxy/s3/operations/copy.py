@@ -18,7 +18,13 @@ from proxy.encryption.bucket_default import default_encryption_of
 from proxy.notification.rules import COPY as COPY_EVENT
 from proxy.notification.selection import name_event
 from proxy.s3 import encryption, lock_enforcement, metadata, storage_class
-from proxy.s3.authorization import commit_check, hide_if_missing, require, require_addressed
+from proxy.s3.authorization import (
+    SECONDARY,
+    commit_check,
+    hide_if_missing,
+    require,
+    require_addressed,
+)
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.lifecycle import expiration_headers
 from proxy.s3.operations import access
@@ -166,10 +172,12 @@ async def _authorize_tags(call: Call, source: Source) -> None:
         action = "s3:GetObjectVersionTagging"
     attributes = await call.store.container_attributes(where.account, where.container)
     location = BucketLocation(where.account, attributes)
-    await require(call, action, location, Snapshot(call.store, where, version_id, tagged))
+    await require(
+        call, action, location, Snapshot(call.store, where, version_id, tagged), SECONDARY
+    )
     request_values = call.condition_values
     call.condition_values = {**request_values, **request_tag_conditions(source_tags)}
-    await require_addressed(call, "s3:PutObjectTagging")
+    await require_addressed(call, "s3:PutObjectTagging", extra=SECONDARY)
     call.condition_values = request_values
 
 

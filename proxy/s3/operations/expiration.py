@@ -26,6 +26,7 @@ from core.errors import Conflict, NotFound, PreconditionFailed, RingstackError
 from core.observability.request_scope import RequestScope
 from proxy.notification.selection import BY_LIFECYCLE
 from proxy.quota import Quotas
+from proxy.replication.rules import awaits_copy
 from proxy.s3 import lifecycle, storage_class, upload
 from proxy.s3.call import Call
 from proxy.s3.lifecycle import DAY_US, SECOND_US, Rule
@@ -461,9 +462,11 @@ class LifecycleWorker:
 
         def choose(versions: Sequence[ObjectRecord]) -> Sequence[ObjectRecord]:
             window[:] = versions
-            return lifecycle.expired_versions(rules, key, versions, now_us, self._day_us)
+            expired = lifecycle.expired_versions(rules, key, versions, now_us, self._day_us)
+            return [version for version in expired if not awaits_copy(attributes, key, version)]
 
         try:
+            attributes = await self._store.container_attributes(account, bucket)
             pruned = await self._store.prune_versions(where, choose, skip=skip, limit=limit)
         except (NotFound, Conflict):
             return LifecycleCounts(), False

@@ -74,7 +74,7 @@ async def put_bucket_replication(call: Call) -> Response:
 
 
 def _authorized_replicator(call: Call) -> ReplicationService:
-    """Require a caller that could read every object, because replication assumes no role."""
+    """Require a caller that could remove any bucket policy, because replication ignores them."""
     identity = call.identity
     if not (identity.admin or (identity.operator and identity.account == call.account)):
         text = "Only a member of the project can set up replication. An IAM user or role cannot."
@@ -113,7 +113,11 @@ async def handle_targets(call: Call) -> Response:
         body = msgspec.json.encode(await _report(call))
         return Response(200, [("Content-Type", "application/json")], body)
     replicator, name = _authorized_replicator(call), call.query.get("id", "")
-    check_name(name)
+    try:
+        check_name(name)
+    except S3Error:
+        text = "A target's name must be a valid bucket name, of 3 to 63 lower-case characters."
+        raise S3Error("InvalidArgument", text) from None
     known = targets.targets_of(await call.store.account_attributes(call.account))
     if call.method == "DELETE":
         if name not in known:
@@ -150,12 +154,13 @@ async def _report(call: Call) -> dict[str, object]:
             # A scan adds its last keys before it ends, so this order misses no work.
             scan = await status(Address(call.account, bucket, SCAN, destination.label))
             keys = await status(Address(call.account, bucket, REPLICATION, destination.label))
+            is_orphan = destination.is_target and destination.name not in known
             destinations[destination.name] = {
                 "enabled": bool(destination.rules),
                 "scanning": scan is not None,
                 "waiting": keys.count if keys else 0,
                 "lag_s": max(0, call.env.wall_us() - keys.oldest_us) / 1e6 if keys else 0,
-                "error": keys.error if keys else "",
+                "error": keys.error if keys else "the target was removed" if is_orphan else "",
             }
         failure = attributes.get(rules.FAILURE, "")
         if failure and not call.identity.operator:  # A policy may hide the keys from a reader.

@@ -17,9 +17,11 @@ import uvloop
 
 from core.aws.s3_signature import Account
 from core.errors import Conflict, Refused, RingstackError
+from core.format_record import is_active
 from core.http.ssrf import parse_url
 from core.installation import Installation
 from core.real import RealEnv
+from proxy.replication.rules import SHARED_FORMAT
 from proxy.transfer.client import Endpoint, RemoteBucket, S3Client
 from ringstack.cli.cluster.ring_view import format_bytes
 from ringstack.cli.options import data_option
@@ -27,9 +29,9 @@ from ringstack.cli.project_storage import ProjectStorage, project_storage
 from ringstack.importer.bucket import BucketImport
 from ringstack.importer.journal import OWNED, Journal
 from ringstack.importer.listing import list_buckets
-from ringstack.importer.minio_export import Export, read_export, users_of
+from ringstack.importer.minio_export import Export, Key, read_export, users_of
 from ringstack.importer.report import Options, Report
-from ringstack.importer.users import UserImport
+from ringstack.importer.users import UserImport, has_root_access
 
 OUTCOMES = ("copied", "updated", "unchanged", "deleted", "no longer listed", "verified")
 CLEAR_LINE = "\r\x1b[K"
@@ -115,6 +117,8 @@ def s3(
             contextlib.aclosing(source),
             project_storage(Installation(data), project) as storage,
         ):
+            if not is_active(Installation(data), SHARED_FORMAT):
+                raise Conflict("Upgrading", "an import requires that all nodes are upgraded")
             directory = data / "imports" / f"{storage.project_id}-{source_id}"
             directory.mkdir(0o700, parents=True, exist_ok=True)
             with (directory / "lock").open("w") as lock:
@@ -151,8 +155,13 @@ class _Import(NamedTuple):
             Journal(self.directory / f"{_digest(bucket)}.sqlite", dry_run=dry_run)
         )
 
+    def _is_imported(self, bucket: str) -> bool:
+        with self._journal(bucket, dry_run=True) as journal:
+            return bool(journal.facts(OWNED))
+
     async def buckets(self, names: tuple[str, ...]) -> None:
         source, storage, directory, options, report = self
+        is_everything, user_id = not names, storage.cloud.administrator.user_id
         try:
             service = RemoteBucket(source)
             if not names:
@@ -168,6 +177,9 @@ class _Import(NamedTuple):
                 "version IDs change; object ACLs, quotas and unfinished uploads are not imported",
             )
         existing = await list_buckets(RemoteBucket(storage.client))
+        for name in existing if is_everything else ():
+            if name not in names and self._is_imported(name):
+                report.problem(name, "the source no longer has this bucket: delete its copy")
         for name in dict.fromkeys(names):
             report.counts.clear()
             try:
@@ -175,35 +187,43 @@ class _Import(NamedTuple):
                     raise Refused("BadName", "name a whole bucket, without s3:// or a prefix")
                 with self._journal(name, dry_run=options.dry_run) as journal:
                     pair = RemoteBucket(source, name), RemoteBucket(storage.client, name)
-                    await BucketImport(*pair, journal, options, report).run(exists=name in existing)
+                    await BucketImport(*pair, journal, options, report, user_id).run(
+                        exists=name in existing
+                    )
             except RingstackError as error:
-                report.problem(name, f"the bucket is incomplete: {error.message}")
+                report.problem(name, f"its import has stopped: {error.message}")
+                continue
             except sqlite3.Error as error:
                 report.problem(name, f"its journal in {directory} failed: {error}")
             counts = report.counts
             outcomes = ", ".join(
                 f"{counts[outcome]:,} {outcome}" for outcome in OUTCOMES if counts[outcome]
             )
-            prefix = "a real run would report " * options.dry_run
+            prefix = "(dry run) " * options.dry_run
             _echo(f"{name}: {prefix}{outcomes or 'no versions'} ({format_bytes(counts['bytes'])})")
             if counts["no longer listed"] and not options.delete:
                 report.note(name, "--delete removes the versions that the source no longer lists")
         report.activity = ""
 
     async def users(self, export: Export, path: str, *, root_key: bool) -> None:
-        storage, report, others = self.storage, self.report, []
-        for name in await list_buckets(RemoteBucket(storage.client)):
-            with self._journal(name, dry_run=True) as journal:
-                others += [] if journal.facts(OWNED) else [name]
+        storage, report = self.storage, self.report
+        names = await list_buckets(RemoteBucket(storage.client))
+        others = [name for name in names if not self._is_imported(name)]
         if others:
             report.note(
                 "users", f"they are denied the project's other buckets: {', '.join(others)}"
             )
-        users = users_of(export, self.source.account, others, report, root_key=root_key)
+        access, secret, *_ = self.source.account
+        is_root = access not in export.users and await has_root_access(self.source)
+        if root_key and not is_root:
+            report.problem("--root-key", f"{access} is not MinIO's root user")
+        report.note("users", "unlike in MinIO, listing the buckets needs s3:ListAllMyBuckets")
+        root = Key(access, secret if root_key else "", "Active") if is_root else None
+        users = users_of(export, root, others, report)
         await storage.cloud.log_in()  # The token may have expired.
         job = UserImport(storage.client, storage.cloud.call, storage.project_id, path)
         await job.run(users, report, dry_run=self.options.dry_run)
-        outcome = "to import" if self.options.dry_run else "imported"
+        outcome = "to import" if self.options.dry_run else "up to date"
         _echo(f"users: {report.counts['users']:,} {outcome}")
 
 

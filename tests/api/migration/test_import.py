@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import json
 import os
 import urllib.request
 from datetime import UTC, datetime, timedelta
@@ -40,6 +41,9 @@ def test_damaged_and_unreadable_objects_are_named(
         old.put_object(
             **bucket, Key=key, Body=key.encode(), Tagging="a=b", ChecksumAlgorithm="CRC32"
         )
+    insecure = {"Bool": {"aws:SecureTransport": "false"}}
+    denial = statement("Deny", "*", "from-ringstack*", Principal="*", Condition=insecure)
+    old.put_bucket_policy(**bucket, Policy=json.dumps({"Statement": [denial]}))
     put_multipart(old, bucket["Bucket"], "parts")
     old.put_object(**bucket, Key="customer", SSECustomerAlgorithm="AES256", SSECustomerKey="k" * 32)
     wrong = {"x-ringstack-original": format_original(1, "", "0" * 32, None)}
@@ -177,8 +181,15 @@ def allowed_requests(service: Service, name: str) -> set[tuple[str, ...]]:
     allowed = set()
     for bucket in ("team", "vault"):
         for key in ("open/a", "secret/a", "homer/a"):
-            target = {"Key": key, "VersionId": root.put_object(Bucket=bucket, Key=key)["VersionId"]}
+            target = {
+                "Key": key,
+                "VersionId": root.put_object(Bucket=bucket, Key=key, Tagging="a=b")["VersionId"],
+            }
             for action, parameters in (
+                ("copy_object", {"Key": f"{key}-copy", "CopySource": f"{bucket}/{key}"}),
+                ("head_object", {"Key": f"{key}-missing"}),
+                ("put_object", {"Key": key, "Tagging": "a=b"}),
+                ("put_object_tagging", {"Key": key, "Tagging": {"TagSet": []}}),
                 *(
                     (action, {"Key": key})
                     for action in ("get_object", "put_object", "delete_object")
@@ -198,7 +209,10 @@ def allowed_requests(service: Service, name: str) -> set[tuple[str, ...]]:
                     allowed.add((bucket, key, action, *parameters))
                 except ClientError as error:
                     if error.response["ResponseMetadata"]["HTTPStatusCode"] != 403:
-                        raise
+                        allowed.add((bucket, key, action, error.response["Error"]["Code"]))
+            # As in Amazon S3, a caller that may list a key also gets its 404.
+            if (bucket, key, "list_objects_v2", "Prefix") in allowed:
+                allowed.discard((bucket, key, "head_object", "404"))
     return allowed
 
 
@@ -258,3 +272,26 @@ def test_users_have_the_same_permissions(cloud: RunningCloud, minio: Minio) -> N
         assert allowed_requests(moved, name) == allowed_requests(minio.service, name), name
     with pytest.raises(ClientError, match="AccessDenied"):
         moved.client().list_objects_v2(Bucket="not-imported")
+
+
+@pytest.mark.long
+def test_nothing_goes_missing_unreported(cloud: RunningCloud, tmp_path: Path) -> None:
+    with Minio(tmp_path / "minio") as minio:
+        source, export = minio.service, minio.export()
+        minio.mc("mb", "m/removed", "m/nested")
+        source.client().put_object(Bucket="nested", Key="a/b")
+        source.import_into(cloud)
+        source.client().put_object(Bucket="nested", Key="a")
+        minio.mc("rb", "m/removed")
+        output = source.import_into(cloud, "--delete", status=1)
+        assert "removed: the source no longer has this bucket" in output
+        assert "nested/a/b: the source hides it" in output
+        minio.add_user(
+            "weak",
+            statement("Allow", "Get* List*", "*"),
+            statement("Deny", "GetObjectTagging", "*"),
+        )
+        weak = source._replace(access_key="weak", secret_key="weak-secret")
+        output = weak.import_into(cloud, "nested", "--iam", export, "--root-key", status=1)
+        assert "may not read the tagging" in output
+        assert "weak is not MinIO's root user" in output

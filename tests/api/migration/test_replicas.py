@@ -125,7 +125,7 @@ def test_minio_catches_up_and_a_rejected_key_fails_alone(
     print(f"median lag: {statistics.median(lags_s):.3f} s")
     assert statistics.median(lags_s) < 2
     minio._kill_servers()
-    for key in ("a/../b", "later"):
+    for key in ("y" * 300, "later", "/later"):
         s3.put_object(Bucket=bucket, Key=key, Body=b"x")
     wait_until(
         lambda: "cannot be reached" in cloud.command("replication", "status", bucket, check=False)
@@ -134,8 +134,12 @@ def test_minio_catches_up_and_a_rejected_key_fails_alone(
     assert status("later") == "PENDING"
     minio.start()
     wait_for_replicas(cloud, bucket)
-    assert (status("a/../b"), status("later")) == ("FAILED", "COMPLETED")
-    assert "a/../b" in cloud.command("replication", "status", bucket, check=False)
+    assert (status("y" * 300), status("/later"), status("later")) == (
+        "FAILED",
+        "FAILED",
+        "COMPLETED",
+    )
+    assert "FAILED" in cloud.command("replication", "status", bucket, check=False)
 
 
 @pytest.mark.long

@@ -113,6 +113,9 @@ class Resources:
             self._swift("DELETE", f"files/{name}")
             self._post("/bucket/files/lifecycle/add", below=name, days="30", sure="yes")
             self._post("/bucket/files/website/allow", origin=f"https://{name}.example.org")
+            target = {"url": "https://a.test", "bucket": "b", "access_key": "a", "secret_key": "s"}
+            self._post("/bucket/locked/replication/add-target", name=name, **target)
+            self._post("/bucket/locked/replication/add", destination=name)
         self._post("/bucket/files/website/serve", index="index.html", sure="yes")
 
     def _create_queues(self) -> None:

@@ -156,6 +156,10 @@ SAMPLES: dict[str, dict[str, Sample]] = {
     f"POST {BUCKET}/protection/encryption": {"key": Sample("other", needs={"method": "aws:kms"})},
     f"POST {BUCKET}/version/retain": {"until": Sample("2099-01-02", "2099-01-01")},
     f"POST {BUCKET}/version/remove": {"bypass": Sample(baseline="yes", is_verified=True)},
+    f"POST {BUCKET}/replication/add": {"destination": Sample("gone", "lost"), "prefix": TEXT},
+    f"POST {BUCKET}/replication/add-target": dict.fromkeys(
+        ("name", "url", "bucket", "access_key", "secret_key", "ca"), NAME
+    ),
     f"POST {BUCKET}/website/serve": {"index": TEXT, "error": TEXT},
     f"POST {BUCKET}/website/allow": {"origin": Sample("https://b.test", "https://a.test")},
     "POST /keys": {

@@ -15,13 +15,14 @@ from tests.dashboard.api_setup import add_user
 from tests.dashboard.console_client import LoadedPage
 from tests.support.services.console_harness import ConsoleHarness, ConsoleUser
 
-BUCKET_TABS = ("versions", "access", "lifecycle", "protection", "website")
+BUCKET_TABS = ("versions", "access", "lifecycle", "protection", "replication", "website")
 ACTIONS = {
     "versions": "keep undelete purge remove suspend none",
     "version": "restore retain hold remove none",
     "access": "open close block unblock own policy none",
     "lifecycle": "add remove none",
     "protection": "lock encryption none",
+    "replication": "add remove retry add-target remove-target none",
     "website": "serve allow forbid end none",
 }
 SPECIAL_CHARACTERS = "²'\"<>&\0%"
@@ -402,6 +403,23 @@ def test_website_and_cors_settings(harness: ConsoleHarness, admin: ConsoleUser) 
     assert rule == "https://app.example.org may GET, HEAD, PUT, POST, DELETE"
     assert "Only presigned URLs" in admin.post(f"{path}/forbid", rule=[rule]).main
     assert "Website hosting is disabled" in admin.post(f"{path}/end").main
+
+
+def test_replication_rules_and_targets(harness: ConsoleHarness, admin: ConsoleUser) -> None:
+    bucket = NewBucket(harness, admin, "mirrored").place
+    path = f"{bucket}/replication"
+    admin.post(f"{bucket}/versions/keep")
+    assert "neither a bucket nor" in admin.post(f"{path}/add", destination="far").main
+    target = {"url": "https://far.test", "bucket": "b", "access_key": "a", "secret_key": "HIDDEN"}
+    for name in ("?", "far"):
+        assert "HIDDEN" not in admin.post(f"{path}/add-target", name=name, **target).text
+    added = admin.post(f"{path}/add", destination="far", prefix="in/", existing="yes")
+    assert "prefix in/, existing objects" in added.main
+    assert (
+        "is not replicated"
+        in admin.post(f"{path}/remove", rule=added.values("//input[@name='rule']/@value")).main
+    )
+    assert "No targets" in admin.post(f"{path}/remove-target", target=["far"]).main
 
 
 def test_reader_is_offered_no_forbidden_action(harness: ConsoleHarness, admin: ConsoleUser) -> None:

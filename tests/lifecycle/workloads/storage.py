@@ -11,6 +11,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from tests.lifecycle.tenant import State, Tenant, new_secret
+from tests.lifecycle.waiting import until
 from tests.lifecycle.workloads.servers import extend_journal
 from tests.support import tool_install
 
@@ -83,6 +84,33 @@ def verify_objects(tenant: Tenant, state: State) -> None:
     with ThreadPoolExecutor(len(writers)) as pool:
         winners = [body for body in pool.map(write_if_absent, writers) if body]
     assert winners == [tenant.api.call("GET", f"/v1/AUTH_{tenant.project_id}/{bucket}/{lock}")]
+    _verify_replica(clients[-1], state, lock)
+
+
+def _verify_replica(s3: Any, state: State, key: str) -> None:
+    """Replicate the keys below `locks/` from the first stage that supports it, and compare one."""
+    bucket, replica, enabled = state["bucket"], f"{state['bucket']}-replica", {"Status": "Enabled"}
+    if "has_replica" not in state:
+        s3.create_bucket(Bucket=replica, ObjectLockEnabledForBucket=True)
+        rule = {"Prefix": "locks/", "ExistingObjectReplication": enabled, **enabled}
+        rules = [rule | {"Destination": {"Bucket": f"arn:aws:s3:::{replica}"}}]
+        try:
+            s3.put_bucket_replication(
+                Bucket=bucket, ReplicationConfiguration={"Role": "", "Rules": rules}
+            )
+        except ClientError as error:
+            if len(state["versions"]) > 2 * len(OBJECTS) or "NotImplemented" not in str(error):
+                raise
+            s3.delete_bucket(Bucket=replica)
+            return
+        state["has_replica"] = True
+    until(
+        lambda: s3.head_object(Bucket=bucket, Key=key).get("ReplicationStatus") == "COMPLETED",
+        "the replica",
+    )
+    assert (
+        len({s3.get_object(Bucket=name, Key=key)["Body"].read() for name in (bucket, replica)}) == 1
+    )
 
 
 def _upload_image(tenant: Tenant) -> tuple[str, bytes]:

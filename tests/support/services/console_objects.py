@@ -5,6 +5,8 @@ Callers are authenticated by the identity service.
 
 from __future__ import annotations
 
+import asyncio
+from types import SimpleNamespace
 from typing import cast
 
 from msgspec import msgpack
@@ -24,6 +26,7 @@ from core.http.server import Request
 from core.observability.metrics import Metrics
 from core.rpc.service_server import read_response_body
 from proxy.encryption.store import EncryptedStore
+from proxy.replication import targets
 from proxy.router import Router
 from proxy.s3.app import S3Api
 from proxy.swift.app import SwiftApi
@@ -75,6 +78,22 @@ class DirectLink:
         return await self._lookups.access_key(msgpack.encode(wire.KeyCall(access, token)))
 
 
+class IdleReplicator:
+    """A `ReplicationService` that accepts every target without a connection, and copies nothing."""
+
+    def __init__(self, store: EncryptedStore, masters: FixedMasterKeys) -> None:
+        self._store, self._masters = store, masters
+        calls = dict.fromkeys(("status", "request_scan"), lambda _: asyncio.sleep(0))
+        self.changes = SimpleNamespace(backlogs=SimpleNamespace(**calls))
+
+    async def put_target(
+        self, account: str, name: str, request: targets.TargetRequest, issuer: Issuer
+    ) -> str:
+        sealed = targets.seal(request, account, issuer, self._masters.current(), bytes(16))
+        await self._store.update_account(account, {targets.PREFIX + name: sealed})
+        return ""
+
+
 class ConsoleObjectStore:
     """An object store with the `call` method of `core.http.client.Client`.
 
@@ -87,6 +106,7 @@ class ConsoleObjectStore:
         store = EncryptedStore(model, env, masters, StoredKeys(model, env, masters))
         authenticator = RpcAuthenticator(cast("IdentityLink", DirectLink(identity_service)))
         apis = S3Api(store, env, authenticator, region=region), SwiftApi(store, env, authenticator)
+        apis[0].replicator = cast("targets.ReplicationService", IdleReplicator(store, masters))
         self._front = Router(env, *apis, metrics=Metrics(), access=SilentLog())
         self.authenticator = authenticator
         self.model, self.traffic = model, self._front.traffic

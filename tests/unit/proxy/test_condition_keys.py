@@ -72,6 +72,7 @@ CASES = {
     "s3:objectcreationoperation": ("true", ("PUT", "bkt/new", {})),
     "s3:prefix": ("p", ("GET", "bkt?prefix=p", {})),
     "s3:resourceaccount": ("own", GET),
+    "s3:secondarycheck": ("true", ("PUT", "bkt/new", {"x-amz-tagging": "a=b"})),
     "s3:signatureage": ("?*", GET),
     "s3:signatureversion": ("AWS4-HMAC-SHA256", GET),
     "s3:tlsversion": ("1.3", GET),

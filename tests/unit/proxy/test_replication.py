@@ -12,6 +12,7 @@ import pytest
 from core.auth.issuer import Issuer
 from core.aws.caller import AccessKey
 from proxy.replication import targets
+from proxy.s3.operations.expiration import LifecycleWorker
 from proxy.s3.provenance import format_original
 from proxy.transfer.replicator import Replicator, Settings
 from sim.cluster import SimCluster
@@ -146,6 +147,7 @@ def test_a_scan_replaces_the_changes_that_a_long_outage_drops(cloud, monkeypatch
     cloud.versioning("copy", "Suspended")
     with monkeypatch.context() as patch:
         patch.setattr(backlog, limit, 1)
+        patch.setattr("proxy.transfer.replicator.SCAN_BACKLOG_MAX", 0)
         patch.setattr("store.changes.backlog_store.PAGE_CHANGES", 2)
         for number in range(12):
             assert cloud.s3("PUT", f"bkt/{number}", body=b"x").status == 200
@@ -157,6 +159,57 @@ def test_a_scan_replaces_the_changes_that_a_long_outage_drops(cloud, monkeypatch
         )
     cloud.versioning("copy")
     assert cloud.history("copy") == cloud.history("bkt")
+
+
+def test_a_key_that_keeps_failing_holds_back_no_other(cloud) -> None:
+    cloud.replicate()
+    cloud.swift("POST", "copy", {"x-container-meta-quota-bytes": "100"})
+    cloud.s3("PUT", "bkt/large", body=bytes(200))
+    assert cloud.status("bkt/large") == "PENDING"
+    cloud.s3("PUT", "bkt/small", body=b"x")
+    assert cloud.status("bkt/small") == "COMPLETED"
+    cloud.swift("POST", "copy", {"x-container-meta-quota-bytes": "1000"})
+    assert cloud.status("bkt/large") == "COMPLETED"
+
+
+def test_a_scan_never_makes_an_older_version_current(cloud) -> None:
+    for key in ("deleted", "unreadable"):
+        cloud.s3("PUT", f"bkt/{key}", body=b"old")
+    cloud.replicate()
+    cloud.s3("DELETE", "bkt/deleted")
+    cloud.swift("PUT", "bkt_segments")
+    cloud.swift("PUT", "bkt_segments/1", body=b"new")
+    cloud.swift("PUT", "bkt/unreadable?multipart-manifest=put", body=b'[{"path":"bkt_segments/1"}]')
+    cloud.swift("PUT", "bkt/once", {"x-symlink-target": "a/b"})
+    cloud.s3("PUT", "bkt/once")
+    before = cloud.history("copy")
+    assert before[0] == ["deleted", "once", "unreadable"]
+    cloud.swift("DELETE", "bkt_segments/1")
+    cloud.replicate(rule(markers="Disabled", extra=EXISTING))
+    assert cloud.history("copy") == before
+
+
+def test_lifecycle_rules_wait_for_pending_versions(cloud) -> None:
+    days = "<NoncurrentDays>1</NoncurrentDays>"
+    action = f"<NoncurrentVersionExpiration>{days}</NoncurrentVersionExpiration>"
+    markup = f"<Rule><Status>Enabled</Status><Filter/>{action}</Rule>"
+    cloud.s3(
+        "PUT",
+        "bkt?lifecycle",
+        body=f"<LifecycleConfiguration>{markup}</LifecycleConfiguration>".encode(),
+    )
+    cloud.replicate()
+    cloud.versioning("copy", "Suspended")
+    for body in (b"1", b"2"):
+        cloud.s3("PUT", "bkt/a", body=body)
+    for weeks, remaining in ((2, 2), (4, 1)):
+        cloud.run(
+            LifecycleWorker(cloud.env, cloud.memory).run_pass(
+                cloud.env.wall_us() + weeks * 604_800 * 10**6
+            )
+        )
+        cloud.versioning("copy")
+        assert (len(cloud.history("bkt")[0]), len(cloud.history("copy")[0])) == (remaining, 2)
 
 
 def test_a_loop_ends(cloud) -> None:
