@@ -103,7 +103,7 @@ class TargetWriter(NamedTuple):
     async def copy(self, version: StoredObject, rule: Rule) -> str:
         segments = version.where.name.removesuffix("/").split("/")
         if not (self.target.keeps_paths or {"", ".", ".."}.isdisjoint(segments)):
-            text = "the target could take an empty, . or .. segment for the path of another key"
+            text = "the key has an empty or dot segment, so the target may confuse it with another"
             raise Unreplicable("AmbiguousKey", text)
         return await self._attempt(partial(self._copy, version, rule))
 

@@ -5,8 +5,6 @@ Callers are authenticated by the identity service.
 
 from __future__ import annotations
 
-import asyncio
-from types import SimpleNamespace
 from typing import cast
 
 from msgspec import msgpack
@@ -34,6 +32,7 @@ from ring.policy import Policy
 from sim.plane.sim_cloud import SilentLog
 from store.master_keys import FixedMasterKeys, StoredKeys
 from tests.model.memory_store import MemoryStore
+from tests.support.services.idle_replicator import IdleReplicator
 
 POLICIES = (
     Policy(0, "gold", "replicated", replicas=3, is_default=True),
@@ -76,22 +75,6 @@ class DirectLink:
 
     async def access_key(self, access: str, token: str = "") -> wire.KeyReply | None:
         return await self._lookups.access_key(msgpack.encode(wire.KeyCall(access, token)))
-
-
-class IdleReplicator:
-    """A `ReplicationService` that accepts every target without a connection, and copies nothing."""
-
-    def __init__(self, store: EncryptedStore, masters: FixedMasterKeys) -> None:
-        self._store, self._masters = store, masters
-        calls = dict.fromkeys(("status", "request_scan"), lambda _: asyncio.sleep(0))
-        self.changes = SimpleNamespace(backlogs=SimpleNamespace(**calls))
-
-    async def put_target(
-        self, account: str, name: str, request: targets.TargetRequest, issuer: Issuer
-    ) -> str:
-        sealed = targets.seal(request, account, issuer, self._masters.current(), bytes(16))
-        await self._store.update_account(account, {targets.PREFIX + name: sealed})
-        return ""
 
 
 class ConsoleObjectStore:

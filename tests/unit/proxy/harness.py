@@ -22,6 +22,7 @@ from ring.policy import Policy
 from store.master_keys import FixedMasterKeys
 from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
+from tests.support.services.idle_replicator import IdleReplicator
 from tests.support.static_authenticator import RootCredentials, StaticAuthenticator
 from tests.unit.proxy.callers import CALLERS, HOST, OWNER_ACCOUNT, make_identity
 from tests.unit.proxy.s3.signer import Signer
@@ -75,6 +76,7 @@ class Harness:
         """Recreate the API handlers, to drop caches and pick up patched store methods."""
         self.store = layers.compose(self.memory, self.env, FixedMasterKeys(b"m" * 32))
         self._s3 = S3Api(self.store, self.env, self.gate)
+        self._s3.replicator = IdleReplicator(self.store, FixedMasterKeys(b"m" * 32))
         self._swift = SwiftApi(self.store, self.env, self.gate)
 
     def add_iam_user(self, name: str, *statements: dict) -> None:

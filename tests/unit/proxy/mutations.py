@@ -51,6 +51,16 @@ class Mutation(NamedTuple):
     versioned: int = 0
 
 
+def _replicate(state: Fixture) -> int:
+    target = b'{"url": "https://far.test", "bucket": "b", "access_key": "a", "secret_key": "s"}'
+    assert state.cloud.s3("PUT", "?replicationTargets&id=far", body=target).status == 204
+    destination = "<Destination><Bucket>arn:aws:s3:::far</Bucket></Destination>"
+    body = _xml(
+        "ReplicationConfiguration", f"<Role/><Rule><Status>Enabled</Status>{destination}</Rule>"
+    )
+    return state.cloud.s3("PUT", "bkt?replication", body=body).status
+
+
 def s3(method, target, headers=None, body=b""):
     """Return a sender; `{version}` and `{upload}` are filled in."""
 
@@ -225,6 +235,7 @@ S3_BUCKETS = {
             "<Expiration><Days>1</Days></Expiration></Rule>"))),
     "delete lifecycle": Mutation(
         "DeleteBucketLifecycle", "PutLifecycleConfiguration", s3("DELETE", "bkt?lifecycle")),
+    "replication": Mutation("PutBucketReplication", "PutReplicationConfiguration", _replicate),
     "delete replication": Mutation(
         "DeleteBucketReplication", "PutReplicationConfiguration", s3("DELETE", "bkt?replication")),
     "control tag": Mutation("POST control", "PutBucketTagging", s3(
