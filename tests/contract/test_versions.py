@@ -22,7 +22,7 @@ from store.object_lock import (
     bucket_attribute,
     retention,
 )
-from store.record import Draft, ListQuery, ObjectRecord, StoredObject
+from store.record import Draft, ListQuery, ObjectRecord, Original, StoredObject
 from tests.contract.stores import (
     A,
     C,
@@ -476,5 +476,25 @@ def test_a_locked_version_rejects_a_metadata_update(on_store: OnStore, mode: str
         update = store.update_object(K, lambda _: Draft("c/d", lock), unless_locked=True)
         await expect_error(update, Refused, "ObjectLocked")
         assert (await store.get_object(K)).record.content_type == "a/b"
+
+    on_store(work)
+
+
+def test_imported_versions_keep_their_order_whatever_their_times(on_store: OnStore) -> None:
+    async def work(store: Store) -> None:
+        await set_versioning(store, "suspended")
+        newest, ids = None, []
+        for number, modified_us in enumerate((9, 5, 5, 7) * 3):
+            draft = Draft(
+                "", {}, etag="e", original=Original(modified_us, bytes([number] * 6), newest)
+            )
+            record = (await store.put_bytes(K, b"x", draft)).record
+            await expect_error(store.put_bytes(K, b"x", draft), Refused, "OtherPredecessor")
+            assert record.modified_us == modified_us
+            newest, ids = (record.version_id, "e"), [record.version_id, *ids]
+        await store.delete_version(K, ids[4])
+        assert [
+            row[1] for row in await list_version_rows(store, marker="key", after=ids[4])
+        ] == ids[5:]
 
     on_store(work)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import gzip
 import json
 import os
+import threading
 import urllib.request
 from datetime import UTC, datetime, timedelta
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
@@ -295,3 +297,35 @@ def test_nothing_goes_missing_unreported(cloud: RunningCloud, tmp_path: Path) ->
         output = weak.import_into(cloud, "nested", "--iam", export, "--root-key", status=1)
         assert "may not read the tagging" in output
         assert "weak is not MinIO's root user" in output
+
+
+class FaultySource(BaseHTTPRequestHandler):
+    """An S3 service with keys that cannot be stored, and objects that change or end halfway."""
+
+    def do_GET(self) -> None:
+        keys = "x" * 1025, "nul%00", "latin%E9", "changed", "cut", "good"
+        fields = (
+            "<LastModified>2020-01-01T00:00:00Z</LastModified><ETag>e</ETag><Size>900000</Size>"
+        )
+        rows = "".join(f"<Contents><Key>{key}</Key>{fields}</Contents>" for key in keys)
+        head = "<IsTruncated>false</IsTruncated><EncodingType>url</EncodingType>"
+        listing = f"<ListBucketResult>{head}{rows}</ListBucketResult>".encode()
+        body = listing if "?" in self.path else bytes(900_000)
+        self.send_response(200)
+        self.send_header("ETag", "other" if self.path.endswith("changed") else "e")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body[:500_000] if self.path.endswith("cut") else body)
+
+
+@pytest.mark.long
+def test_the_faults_of_a_source_are_named_and_store_nothing(cloud: RunningCloud) -> None:
+    with ThreadingHTTPServer(("127.0.0.1", 0), FaultySource) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        source = Service(f"http://127.0.0.1:{server.server_port}", "key", "secret")
+        output = source.import_into(cloud, "faulty", status=1)
+        server.shutdown()
+    assert output.count("a key must have at most") == 3
+    assert "faulty/changed: it changed in the source" in output
+    assert "faulty/cut: the server ended the connection too early" in output
+    assert list(versions(Service.of(cloud).client(), "faulty")) == [("good", "Versions")]
