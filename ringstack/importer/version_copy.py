@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hashlib
 import re
@@ -11,7 +12,7 @@ from functools import partial
 import msgspec
 
 from core.errors import Conflict, Refused, Unavailable
-from core.limits import MULTIPART_PARTS_MAX
+from core.limits import MIB, MULTIPART_PARTS_MAX
 from proxy.s3 import metadata, provenance, storage_class
 from proxy.s3.protocol import checksum
 from proxy.transfer import upload
@@ -26,6 +27,7 @@ METADATA = (
     *("x-amz-meta-", "cache-control", "content-disposition", "content-encoding"),
     *("content-language", "content-type", "expires", metadata.REDIRECT_HEADER),
 )
+LARGE_BYTES, JOBS_PER_LARGE = 4 * MIB, 8  # More large streams only fill more buffers.
 _ETAG = re.compile(r"[0-9a-f]{32}(?:-([0-9]{1,5}))?")
 
 
@@ -137,6 +139,7 @@ class VersionCopier:
     ) -> None:
         self._source, self._destination, self._on_upload = source, destination, on_upload
         self._options, self._report = options, report
+        self._large = asyncio.Semaphore(-(-options.jobs // JOBS_PER_LARGE))
 
     async def copy(self, version: Version, newest: Version | None) -> tuple[Version, Mutable]:
         """Store a version above `newest`, and return the copy with its tags and locks."""
@@ -153,7 +156,8 @@ class VersionCopier:
         if version.is_marker:
             response = (await self._destination.call("DELETE", version.key, {}, headers)).headers
         else:
-            response, mutable = await self._upload(version, headers)
+            async with self._large if version.size >= LARGE_BYTES else contextlib.nullcontext():
+                response, mutable = await self._upload(version, headers)
         return version._replace(id=response.get("x-amz-version-id", NULL)), mutable
 
     async def _upload(
