@@ -77,6 +77,7 @@ RUNNABLE = {
     "project-usage": "API",
     "provider": "enable",
     "queue": "receive, purge",
+    "replication": "delete rules",
     "request": "API",
     "ring": "pause, resume, cancel",
     "router": "delete",

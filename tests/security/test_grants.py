@@ -118,7 +118,7 @@ def test_signed_url_has_a_maximum_lifetime_and_an_unforgeable_issuer(scene: Scen
 
 def test_grants_from_before_the_upgrade(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(scene.harness.store.authenticator, "_is_format_active", lambda _: False)
+        patch.setattr(scene.harness.store.authenticator, "is_format_active", lambda _: False)
         url, subscription = (
             GRANTS[name](scene) for name in ("Zaqar signed URL", "SNS subscription")
         )
