@@ -1,4 +1,4 @@
-"""The users in the archive of `mc admin cluster iam export`, as IAM users. Pure."""
+"""The users in the archive of `mc admin cluster iam export`, as IAM users."""
 
 from __future__ import annotations
 
