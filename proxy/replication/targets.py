@@ -23,7 +23,7 @@ QUERY = "replicationTargets"  # The query parameter of the requests that manage 
 _Word = Annotated[str, Meta(pattern=r"\A[!-~]{1,256}\Z")]
 
 
-class Location(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class Location(msgspec.Struct, frozen=True, kw_only=True):
     """The public part of a target.
 
     Attributes:
@@ -38,7 +38,7 @@ class Location(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     unencrypted: bool = False
 
 
-class TargetRequest(Location, frozen=True, kw_only=True):
+class TargetRequest(Location, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The JSON body that creates or replaces a target."""
 
     access_key: _Word

@@ -44,7 +44,14 @@ NODE_LOCAL_CLASSES = {"Served"}
 # An unknown field of these classes could be a restriction, so an older node must deny access.
 FAIL_CLOSED_CLASSES = {"ScopedKey"}
 # JSON attributes of SQS and SNS that a client submits. An unknown field must not be ignored.
-CLIENT_WRITTEN_CLASSES = {"Rule", "_NewProject", "_AllowPolicy", "_RedrivePolicy", "_Section"}
+CLIENT_WRITTEN_CLASSES = {
+    "TargetRequest",
+    "Rule",
+    "_NewProject",
+    "_AllowPolicy",
+    "_RedrivePolicy",
+    "_Section",
+}
 
 
 def with_extra_fields(document: Any) -> Any:
