@@ -480,7 +480,7 @@ def test_a_locked_version_rejects_a_metadata_update(on_store: OnStore, mode: str
     on_store(work)
 
 
-def test_imported_versions_keep_their_order_whatever_their_times(on_store: OnStore) -> None:
+def test_imported_versions_stay_ordered_despite_unordered_times(on_store: OnStore) -> None:
     async def work(store: Store) -> None:
         await set_versioning(store, "suspended")
         newest, ids = None, []
